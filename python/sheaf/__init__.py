@@ -8,9 +8,12 @@
 >>> run.model.predict(frame, explain=3)
 """
 
+from importlib import metadata
+
 from ._cluster import Cluster, cluster
 from ._job import Job, Plan, Run
 from ._model import Model, model, models
+from ._others import Comparison, compare, import_model
 from ._program import (
     Broken,
     Cancelled,
@@ -23,10 +26,16 @@ from ._program import (
 )
 from ._questions import Profile, profile, sql
 
+try:
+    __version__ = metadata.version("sheaf")
+except metadata.PackageNotFoundError:  # In the repository.
+    __version__ = "0"
+
 __all__ = [
     "Broken",
     "Cancelled",
     "Cluster",
+    "Comparison",
     "Denied",
     "InvalidJob",
     "Job",
@@ -38,6 +47,8 @@ __all__ = [
     "SheafError",
     "Unreachable",
     "cluster",
+    "compare",
+    "import_model",
     "model",
     "models",
     "profile",

@@ -76,6 +76,11 @@ def is_place(table: object) -> bool:
     return isinstance(table, str) or hasattr(table, "__fspath__")
 
 
+def is_frame(value: object) -> bool:
+    """Whether a value is a frame of pandas, polars or Arrow, and not a list or mapping that might be one."""
+    return _is_pandas(value) or isinstance(value, pa.RecordBatch) or hasattr(value, "__arrow_c_stream__")
+
+
 def _is_pandas(frame: Any) -> bool:
     return type(frame).__module__.partition(".")[0] == "pandas" and hasattr(frame, "index")
 

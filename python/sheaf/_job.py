@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from ._bar import Bar
 from ._cluster import Cluster, session, store
-from ._frames import is_place, read_stream, to_table
+from ._frames import is_frame, is_place, read_stream, to_table
 from ._model import Model
 from ._program import Broken, SheafError, call, call_json
 from ._yaml import write
@@ -57,7 +57,8 @@ class Job:
     >>> sheaf.Job("churn.yaml")
     >>> sheaf.Job(tables={"orders": frame}, columns={"target": "returned"}, train={"algorithm": "lightgbm"})
 
-    `tables` are frames, paths or URLs; beside a file they take the place of its own.
+    `tables` are frames, paths or URLs, or what a job file says of a table, whose `path` may be a frame as well:
+    `{"path": frame, "time": "sent"}`. Beside a file they take the place of its own.
     """
 
     def __init__(
@@ -105,13 +106,14 @@ class Job:
         if self._file is not None:
             raise ValueError(f"the job is a file already: {self._file}")
         places: dict[str, Any] = {}
-        for name, table in self._tables.items():
-            if not _is_frame(table):
+        for name in self._tables:
+            frame, said = self._split(name)
+            if frame is None:
                 places[name] = self._place(name)
                 continue
             file = target.parent / f"{target.stem}-{name}.parquet"
-            _write_parquet(to_table(table, f"table {name}"), file)
-            places[name] = file.name
+            _write_parquet(to_table(frame, f"table {name}"), file)
+            places[name] = {"path": file.name, **said} if said else file.name
         target.write_text(write(self._document(places)), encoding="utf-8")
         return target
 
@@ -171,13 +173,13 @@ class Job:
     def _arguments(self, changes: Mapping[str, Any] | None, *, tables: bool) -> tuple[list[str], list[Path]]:
         """The job file with its options, and the folders that it reads. `tables`: whether `--table` is understood."""
         places = {name: self._place(name) for name in self._tables}
-        folders = [_folder(place) for place in places.values() if isinstance(place, str) and "://" not in place]
+        paths = [place.get("path") if isinstance(place, dict) else place for place in places.values()]
+        folders = [_folder(path) for path in paths if isinstance(path, str) and "://" not in path]
         options = [f"--set={name}={_setting(value)}" for name, value in (changes or {}).items()]
         if self._file is not None:
-            if places and not tables:
-                options += [f"--set=tables.{name}={_setting(place)}" for name, place in places.items()]
-            else:
-                options += [f"--table={name}={place}" for name, place in places.items()]
+            for name, place in places.items():
+                as_table = tables and isinstance(place, str)
+                options.append(f"--table={name}={place}" if as_table else f"--set=tables.{name}={_setting(place)}")
             return [str(self._file), *options], [self._file.parent, *folders]
         text = write(self._document(places))
         file = session().scratch() / f"job-{hashlib.sha256(text.encode()).hexdigest()[:12]}.yaml"
@@ -194,14 +196,22 @@ class Job:
         table = self._tables[name]
         if is_place(table):
             return _absolute(os.fspath(table))
-        if not _is_frame(table):
+        frame, said = self._split(name)
+        if frame is None:
             return {**table, "path": _absolute(str(table["path"]))} if "path" in table else dict(table)
         if name not in self._frames or not self._frames[name].exists():
-            self._frames[name] = keep(table, name)
-        return str(self._frames[name])
+            self._frames[name] = keep(frame, name)
+        return {"path": str(self._frames[name]), **said} if said else str(self._frames[name])
+
+    def _split(self, name: str) -> tuple[Any, dict[str, Any]]:
+        """The frame of a table, if it is one, and what is said of it beside: `{"path": frame, "time": "sent"}`."""
+        table = self._tables[name]
+        if isinstance(table, Mapping) and is_frame(table.get("path")):
+            return table["path"], {key: value for key, value in table.items() if key != "path"}
+        return (table if _is_frame(table) else None), {}
 
     def _refuse_frames(self, place: Cluster) -> None:
-        frames = [name for name, table in self._tables.items() if _is_frame(table)]
+        frames = [name for name in self._tables if self._split(name)[0] is not None]
         if frames:
             raise ValueError(f"{place!r} cannot read the frame `{frames[0]}`: write it to storage that it reads")
 

@@ -19,7 +19,7 @@ class Model:
 
     def __init__(self, reference: str, place: str | None = None) -> None:
         self.reference = reference
-        self._store = place or store()
+        self.store = place or store()
 
     def __repr__(self) -> str:
         return f"sheaf.model({self.reference!r})"
@@ -27,7 +27,7 @@ class Model:
     @cached_property
     def record(self) -> dict[str, Any]:
         """All that is known of it, as `sheaf models show -o json` says it."""
-        found: dict[str, Any] = call_json(["models", "show", self.reference, "--store", self._store])
+        found: dict[str, Any] = call_json(["models", "show", self.reference, "--store", self.store])
         return found
 
     @property
@@ -86,7 +86,7 @@ class Model:
     def _pass(self, rows: pa.Table, name: str | None, options: list[str]) -> pa.Table:
         """Sends rows through the program: those of a table, or prepared ones."""
         source = ["--input", "-"] if name is None else ["--table", f"{name}=-"]
-        command = ["predict", self.reference, *source, "--to", "-", "--store", self._store, *options]
+        command = ["predict", self.reference, *source, "--to", "-", "--store", self.store, *options]
         return call(command, write=stream(rows), read=read_stream)
 
     def _options(self, explain: bool | int, keep: list[str] | None) -> list[str]:
@@ -126,7 +126,7 @@ class Model:
                     pq.write_table(to_table(table, f"table {name}"), place)
                 places += ["--table", f"{name}={place}"]
             target = Path(folder) / "scored"
-            command = ["predict", self.reference, *places, "--to", str(target), "--store", self._store, "--quiet"]
+            command = ["predict", self.reference, *places, "--to", str(target), "--store", self.store, "--quiet"]
             call([*command, "-o", "json", *options])
             files = sorted(str(file) for file in target.rglob("*.parquet"))
             scored = ds.dataset(files).to_table()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import sys
 import unittest
 from pathlib import Path
 
@@ -21,6 +22,16 @@ class Pages(Case):
         for block in blocks:
             exec(compile(block, "docs/python.md", "exec"), names)
         self.assertGreater(names["run"].metrics.test.auc, 0.95)
+
+    def test_the_notebooks_say_what_their_pages_say(self) -> None:
+        sys.path.insert(0, str(ROOT / "python"))
+        from make_notebooks import PAGES, notebook
+
+        pages = list(PAGES.glob("*.md"))
+        self.assertGreater(len(pages), 1)
+        for page in pages:
+            found = (ROOT / "examples" / "notebooks" / f"{page.stem}.ipynb").read_text(encoding="utf-8")
+            self.assertEqual(notebook(page.read_text(encoding="utf-8")), found, "python python/make_notebooks.py")
 
 
 if __name__ == "__main__":

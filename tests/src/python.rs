@@ -10,17 +10,30 @@ use std::sync::OnceLock;
 struct Set {
     name: &'static str,
     packages: &'static [&'static str],
-    imports: &'static str,
+    /// What can be imported then.
+    modules: &'static [&'static str],
 }
 
 /// Other judges: onnxruntime for exported models, DuckDB for queries.
-const JUDGES: Set = Set { name: "judges", packages: &["onnxruntime==1.32.0", "duckdb==2.0.1"], imports: "onnxruntime, duckdb" };
+const JUDGES: Set =
+    Set { name: "judges", packages: &["onnxruntime==1.32.0", "duckdb==2.0.1"], modules: &["onnxruntime", "duckdb"] };
 
-/// What people have in their notebooks, for the Python package.
+/// What people have in their notebooks, for the Python package; and what builds its wheel.
 const NOTEBOOK: Set = Set {
     name: "notebook",
-    packages: &["pyarrow", "pandas", "polars", "scikit-learn", "pyyaml"],
-    imports: "pyarrow, pandas, polars, sklearn, yaml",
+    packages: &[
+        "pyarrow",
+        "pandas",
+        "polars",
+        "scikit-learn",
+        "pyyaml",
+        "lightgbm",
+        "mlflow",
+        "nbclient",
+        "ipykernel",
+        "maturin>=1.9,<2",
+    ],
+    modules: &["pyarrow", "pandas", "polars", "sklearn", "yaml", "lightgbm", "mlflow", "nbclient", "ipykernel", "maturin"],
 };
 
 /// The interpreter with other judges: `SHEAF_PYTHON`, or one of the tests' own.
@@ -49,8 +62,8 @@ impl Set {
     }
 
     fn is_in(&self, python: &Path) -> bool {
-        let import = format!("import {}", self.imports);
-        Command::new(python).args(["-c", &import]).output().is_ok_and(|output| output.status.success())
+        let there = "import sys, importlib.util as u; sys.exit(any(u.find_spec(name) is None for name in sys.argv[1:]))";
+        Command::new(python).args(["-c", there]).args(self.modules).output().is_ok_and(|output| output.status.success())
     }
 
     /// The environment beside the build, made by whoever comes first.
@@ -67,7 +80,8 @@ impl Set {
         if !self.is_in(&python) {
             run(Command::new("python3").args(["-m", "venv"]).arg(&home), "needs Python 3 with venv (Debian: python3-venv)");
             let mut install = Command::new(&python);
-            install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]).args(self.packages);
+            // What is not imported need not be compiled.
+            install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]).args(self.packages);
             run(&mut install, "needs PyPI; without it name a Python that has them in SHEAF_PYTHON");
         }
         python

@@ -29,6 +29,11 @@ fn the_page_word_for_word() {
 }
 
 #[test]
+fn runs_in_mlflow() {
+    passes("test_mlflow");
+}
+
+#[test]
 fn estimators_among_those_of_scikit_learn() {
     passes("test_estimators");
 }

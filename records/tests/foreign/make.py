@@ -3,8 +3,8 @@
     pip install xgboost-cpu lightgbm scikit-learn skl2onnx onnxmltools pandas pyarrow
     python records/tests/foreign/make.py
 
-The rows are made up. They have what tells readers apart: missing values, numbers that f32 cannot hold, thresholds that lie on
-values, categories that no training row had.
+The rows are made up. They have what tells readers apart: missing values, numbers that f32 cannot hold, thresholds that
+lie on values, categories that no training row had.
 """
 
 from __future__ import annotations
@@ -180,7 +180,9 @@ scikit("skl-two", RandomForestClassifier(6, max_depth=4, random_state=1), some, 
 scikit("skl-extra", ExtraTreesRegressor(5, max_depth=4, random_state=1), some, number)
 scikit("skl-boosted", GradientBoostingClassifier(n_estimators=6, max_depth=2, random_state=1), some, third)
 scikit("skl-histograms", HistGradientBoostingRegressor(max_iter=6, max_depth=3), ["amount", "ratio", "visits"], number)
-prepare = make_column_transformer((OneHotEncoder(handle_unknown="ignore"), ["home"]), (StandardScaler(), ["amount", "visits"]))
+prepare = make_column_transformer(
+    (OneHotEncoder(handle_unknown="ignore"), ["home"]), (StandardScaler(), ["amount", "visits"])
+)
 scikit("skl-columns", make_pipeline(prepare, LogisticRegression()), ["amount", "visits", "home"], flag)
 prepare = make_column_transformer((OrdinalEncoder(), ["home"]), (SimpleImputer(), ["amount", "ratio"]))
 scikit(

@@ -1,0 +1,50 @@
+"""Writes the notebooks of `examples/notebooks` from the pages of `docs/notebooks`, so that both say the same.
+
+python python/make_notebooks.py
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).parents[1]
+PAGES = ROOT / "docs" / "notebooks"
+
+
+def notebook(page: str) -> str:
+    """A page as a notebook: its text and its blocks as cells; commands of a terminal begin with `!`."""
+    cells: list[dict[str, Any]] = []
+    for part in re.split(r"^(```(?:python|sh)\n.*?^```\n)", page, flags=re.M | re.S):
+        block = re.match(r"```(python|sh)\n(.*)```\n", part, re.S)
+        text = block[2] if block else part
+        if block and block[1] == "sh":
+            text = "".join(f"!{line}\n" for line in text.splitlines())
+        source = text.strip("\n").splitlines(keepends=True)
+        if not source:
+            continue
+        cell: dict[str, Any] = {
+            "cell_type": "code" if block else "markdown",
+            "id": f"cell-{len(cells)}",
+            "metadata": {},
+        }
+        if block:
+            cell |= {"execution_count": None, "outputs": []}
+        cells.append({**cell, "source": source})
+    kernel = {"display_name": "Python 3", "language": "python", "name": "python3"}
+    whole = {"cells": cells, "metadata": {"kernelspec": kernel}, "nbformat": 4, "nbformat_minor": 5}
+    return json.dumps(whole, indent=1, ensure_ascii=False) + "\n"
+
+
+def main() -> None:
+    """Writes them all."""
+    for page in PAGES.glob("*.md"):
+        # Links of the page lead from another folder.
+        text = page.read_text(encoding="utf-8")
+        (ROOT / "examples" / "notebooks" / f"{page.stem}.ipynb").write_text(notebook(text), encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,67 @@
+//! The wheel, as people get it: built, installed where nothing else is, and used outside the repository. The notebooks run there.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use sheaf_tests::python::notebook;
+
+/// Runs to a good end.
+fn run(command: &mut Command) -> Output {
+    let output = command.output().unwrap();
+    let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    assert!(output.status.success(), "{command:?}\n{}\n{}", said(&output.stdout), said(&output.stderr));
+    output
+}
+
+/// The wheel with the program as these tests are built, so that nothing is compiled twice.
+fn wheel(root: &Path, into: &Path) -> PathBuf {
+    let exe = std::env::current_exe().unwrap();
+    // `TARGET/PROFILE/deps/NAME`.
+    let profile = exe.ancestors().nth(2).unwrap();
+    let name = if profile.ends_with("release") { "release" } else { "dev" };
+    let mut build = Command::new(notebook());
+    build.args(["-m", "maturin", "build", "--locked", "--profile", name, "--out"]).arg(into);
+    build.current_dir(root.join("python"));
+    // What cargo tells a test of its package would make build scripts run again (`ring` looks at it), and all after them.
+    let told = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("CARGO_"));
+    told.filter(|name| name != "CARGO_HOME").for_each(|name| drop(build.env_remove(name)));
+    build.env("CARGO_TARGET_DIR", profile.parent().unwrap());
+    run(&mut build);
+    std::fs::read_dir(into).unwrap().next().unwrap().unwrap().path()
+}
+
+#[test]
+fn the_wheel_runs_the_demo_and_the_notebooks() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let (home, work) = (folder.path().join("env"), folder.path().join("work"));
+    std::fs::create_dir(&work).unwrap();
+    let wheel = wheel(root, &folder.path().join("wheels"));
+    run(Command::new("python3").args(["-m", "venv"]).arg(&home));
+    let python = home.join("bin/python");
+    // With what it depends on, and nothing else.
+    run(Command::new(&python).args(["-m", "pip", "install", "--quiet", "--no-compile"]).arg(&wheel));
+
+    let path = std::env::join_paths([home.join("bin"), "/usr/bin".into(), "/bin".into()]).unwrap();
+    let user = |program: &Path| {
+        let mut command = Command::new(program);
+        command.current_dir(&work).env_clear().env("PATH", &path).env("HOME", &work);
+        command
+    };
+    let demo = run(user(&home.join("bin/sheaf")).args(["demo", "card-fraud", "--rows", "20000"]));
+    assert!(String::from_utf8_lossy(&demo.stdout).contains("card-fraud"));
+    let question = "import sheaf; print(sheaf.sql('SELECT 6 * 7 AS answer').to_pylist(), sheaf.__version__)";
+    let answer = run(user(&python).args(["-c", question]));
+    assert_eq!(String::from_utf8_lossy(&answer.stdout).trim(), format!("[{{'answer': 42}}] {}", env!("CARGO_PKG_VERSION")));
+
+    // The notebooks want pandas and others, which stand in the tests' own environment.
+    let site = "import sysconfig; print(sysconfig.get_path('purelib'))";
+    let others = String::from_utf8(run(Command::new(notebook()).args(["-c", site])).stdout).unwrap();
+    let execute = "import sys, nbformat, nbclient; nbclient.NotebookClient(nbformat.read(sys.argv[1], 4), timeout=900).execute()";
+    for entry in std::fs::read_dir(root.join("examples/notebooks")).unwrap() {
+        let notebook = entry.unwrap().path();
+        run(user(&python).env("PYTHONPATH", others.trim()).args(["-c", execute]).arg(&notebook));
+    }
+    assert!(work.join("churn.yaml").exists(), "the notebook saves its job");
+}
