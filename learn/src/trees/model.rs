@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::algorithm::LearnError;
 use crate::kernels::Level;
@@ -23,7 +24,7 @@ use super::tree::Tree;
 pub(super) const ROWS: usize = 64;
 
 /// Trees whose leaves add up.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct TreeModel {
     /// What is predicted.
     pub task: Task,
@@ -35,8 +36,25 @@ pub struct TreeModel {
     pub trees: Vec<Tree>,
     /// Whether values, scores and predictions are rounded to the nearest f32 number at every step, as by the library that the
     /// trees come from ([`super::single`]).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub single: bool,
+}
+
+/// JSON has `single` only where it holds, so that hashes stay as they were. Chapters have no names of fields, and need every one.
+impl Serialize for TreeModel {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let Self { task, link, base, trees, single } = self;
+        let says_single = *single || !to.is_human_readable();
+        let mut fields = to.serialize_struct("TreeModel", 4 + usize::from(says_single))?;
+        fields.serialize_field("task", task)?;
+        fields.serialize_field("link", link)?;
+        fields.serialize_field("base", base)?;
+        fields.serialize_field("trees", trees)?;
+        if says_single {
+            fields.serialize_field("single", single)?;
+        }
+        fields.end()
+    }
 }
 
 impl TreeModel {
