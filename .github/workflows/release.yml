@@ -39,12 +39,16 @@ jobs:
           path: dist/*.whl
 
   image:
+    needs: wheel
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
-      - run: cargo build --release --locked
+      - uses: actions/download-artifact@v4
+        with:
+          name: wheel-ubuntu-22.04
+          path: dist
+      - name: Take the program of the wheel
+        run: mkdir -p target/release && unzip -j dist/*.whl '*/scripts/sheaf' -d target/release
       - run: docker build -f deploy/Containerfile -t "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}" .
       - run: docker run --rm "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}" --version
       - name: Publish

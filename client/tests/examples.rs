@@ -29,6 +29,7 @@ fn job_of(name: &str, file: &str) -> Job {
 fn every_example_is_a_job() {
     let mut names: Vec<String> =
         std::fs::read_dir(folder("")).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+    names.retain(|name| name != "notebooks");
     names.sort();
     assert_eq!(
         names,
