@@ -86,6 +86,7 @@ impl Embedded {
         let coordinator = CoordinatorOptions {
             listen: ([127, 0, 0, 1], 0).into(),
             state: state.path().join("log"),
+            state_is_scratch: true,
             store: options.store.clone(),
             stores: options.stores.clone(),
             trust: Trust::Secret(secret.clone()),

@@ -56,6 +56,8 @@ pub struct CoordinatorOptions {
     pub listen: SocketAddr,
     /// Folder of the durable log.
     pub state: PathBuf,
+    /// The folder ends with the process, so that the log need not be synced.
+    pub state_is_scratch: bool,
     /// Location of the store: registry, documents, job areas.
     pub store: String,
     /// Object stores that jobs may read; must cover `store`.
@@ -114,6 +116,9 @@ impl Coordinator {
         stores.check_conditions(&options.store).await?;
         let log = ConsensusOptions { dir: options.state.clone(), node_id: 1, rank: 0, snapshot_after: 1000 };
         let log: Consensus<Machine> = Consensus::open(log).await.context("open the durable log")?;
+        if options.state_is_scratch {
+            log.make_scratch();
+        }
         let (events, inbox) = channel();
         let feeds = Feeds::default();
         let metrics = Metrics::new();

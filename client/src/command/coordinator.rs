@@ -35,6 +35,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<Exit, Failure> {
     let options = CoordinatorOptions {
         listen: args.listen,
         state: args.state.clone(),
+        state_is_scratch: false,
         store: store.clone(),
         stores: stores.clone(),
         trust: trust.clone(),

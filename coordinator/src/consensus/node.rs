@@ -158,6 +158,11 @@ impl<M: Machine> Consensus<M> {
         self.store.observe_writes(Box::new(observer));
     }
 
+    /// Writes no longer wait for the disk. Only for a log that is never opened again.
+    pub fn make_scratch(&self) {
+        self.store.make_scratch();
+    }
+
     /// The leader as far as this member knows. A leader that was cut off still names itself: decide by
     /// [`Consensus::propose`] or [`Consensus::read`], never by this.
     pub fn leader(&self) -> Option<u64> {

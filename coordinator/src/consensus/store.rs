@@ -11,10 +11,11 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::RangeBounds;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::{Duration, Instant};
 
-use redb::{Database, ReadableDatabase, ReadableTable, Table, TableDefinition, TableError};
+use redb::{Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition, TableError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +105,14 @@ macro_rules! from_redb {
         }
     )*};
 }
-from_redb!(redb::DatabaseError, redb::TransactionError, TableError, redb::StorageError, redb::CommitError);
+from_redb!(
+    redb::DatabaseError,
+    redb::TransactionError,
+    TableError,
+    redb::StorageError,
+    redb::CommitError,
+    redb::SetDurabilityError
+);
 
 /// Whose folder it is, and in which format.
 #[derive(Debug, Serialize, Deserialize)]
@@ -118,6 +126,7 @@ pub(crate) struct Store {
     db: RwLock<Option<Database>>,
     writer: Mutex<Writer>,
     observer: OnceLock<Observer>,
+    is_scratch: AtomicBool,
 }
 
 /// Is told how long each write took.
@@ -142,8 +151,12 @@ impl Store {
         fs::create_dir_all(dir).map_err(file("create the folder"))?;
         let (anchor, anchored) = Anchor::open(dir)?;
         let db = open_database(dir, anchored)?;
-        let store =
-            Self { db: RwLock::new(Some(db)), writer: Mutex::new(Writer { sequence: 0, anchor }), observer: OnceLock::new() };
+        let store = Self {
+            db: RwLock::new(Some(db)),
+            writer: Mutex::new(Writer { sequence: 0, anchor }),
+            observer: OnceLock::new(),
+            is_scratch: false.into(),
+        };
         let sequence = store.get::<u64>(SEQUENCE)?;
         check_sequence(sequence, anchored)?;
         store.lock_writer()?.sequence = sequence.unwrap_or(0);
@@ -221,6 +234,11 @@ impl Store {
         let _ = self.observer.set(observer);
     }
 
+    /// Writes no longer wait for the disk.
+    pub(crate) fn make_scratch(&self) {
+        self.is_scratch.store(true, Ordering::Relaxed);
+    }
+
     /// Gives the file and its lock back. What comes later is refused.
     pub(crate) fn close(&self) -> Result<()> {
         let db = self.db.write().map_err(|_| StoreError::Writer("a reader panicked".into()))?.take();
@@ -232,8 +250,12 @@ impl Store {
         let mut writer = self.lock_writer()?;
         let began = Instant::now();
         let guard = self.db.read().map_err(|_| StoreError::Writer("a reader panicked".into()))?;
-        let txn = guard.as_ref().ok_or(StoreError::Closed)?.begin_write()?;
+        let mut txn = guard.as_ref().ok_or(StoreError::Closed)?.begin_write()?;
         let sequence = writer.sequence + 1;
+        // Some writes are synced even so: redb frees pages then.
+        if self.is_scratch.load(Ordering::Relaxed) && sequence % 256 != 0 {
+            txn.set_durability(Durability::None)?;
+        }
         {
             let mut changes = Changes { log: txn.open_table(LOG)?, slots: txn.open_table(SLOTS)? };
             change(&mut changes)?;
