@@ -3,7 +3,7 @@
 //! passes run round and round and a cache of the latest would never hold what comes next. A cache only:
 //! everything in it can be made again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,6 +37,7 @@ struct Part {
     users: usize,
     needed: Vec<Arc<[Range<u32>]>>,
     shards: BTreeMap<u32, Entry>,
+    making: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Part {
@@ -154,6 +155,19 @@ impl ShardCache {
         let lacks = |part: &Option<&Part>, shard: u32| part.is_none_or(|part| !part.shards.contains_key(&shard));
         let of = |shard: u32| (0..have.len()).filter(|at| lacks(&have[*at], shard)).collect::<Vec<_>>();
         wanted.map(|shard| (shard, of(shard))).filter(|(_, missing)| !missing.is_empty()).collect()
+    }
+
+    /// Waits until no other stage makes one of the parts that `wanted` lack, and keeps others waiting as long as the answer lives: stages
+    /// side by side encode once what they share. Turns are taken in the order of the keys, so that no two wait for each other.
+    pub async fn turns_to_make(&self, keys: &[PartKey], wanted: &[Range<u32>]) -> Vec<tokio::sync::OwnedMutexGuard<()>> {
+        let missing = self.missing(keys, wanted.iter().cloned().flatten());
+        let lacking: BTreeSet<&PartKey> = missing.into_iter().flat_map(|(_, parts)| parts).map(|at| &keys[at]).collect();
+        let mut turns = Vec::new();
+        for key in lacking {
+            let making = Arc::clone(&self.parts().entry(Arc::clone(key)).or_default().making);
+            turns.push(making.lock_owned().await);
+        }
+        turns
     }
 
     /// Memory for something else, for which what no stage uses is forgotten; nothing if it does not fit even so.

@@ -193,6 +193,7 @@ impl StageRunner {
     /// Reads and encodes what the cache lacks of the shards of `ranges`, in pieces cut at load units.
     pub async fn prepare(self: &Arc<Self>, ranges: &[Range<u32>]) -> Result<(), ShardFault> {
         let Kind::Steps(steps) = &self.kind else { return Ok(()) };
+        let _turns = self.bench.cache.turns_to_make(&steps.keys, ranges).await;
         let mut lacks: BTreeMap<Vec<usize>, Vec<u32>> = BTreeMap::new();
         for (shard, lacking) in self.bench.cache.missing(&steps.keys, ranges.iter().cloned().flatten()) {
             lacks.entry(lacking).or_default().push(shard);
