@@ -22,6 +22,8 @@ def notebook(page: str) -> str:
         text = block[2] if block else part
         if block and block[1] == "sh":
             text = "".join(f"!{line}\n" for line in text.splitlines())
+        # The notebook lies in another folder than its page.
+        text = re.sub(r"\]\(\.\./(?=\w)", "](../../docs/", text)
         source = text.strip("\n").splitlines(keepends=True)
         if not source:
             continue
@@ -41,7 +43,6 @@ def notebook(page: str) -> str:
 def main() -> None:
     """Writes them all."""
     for page in PAGES.glob("*.md"):
-        # Links of the page lead from another folder.
         text = page.read_text(encoding="utf-8")
         (ROOT / "examples" / "notebooks" / f"{page.stem}.ipynb").write_text(notebook(text), encoding="utf-8")
 

@@ -24,7 +24,7 @@ pub use cluster::{
 pub use jobs::{
     CancelArgs, JobsCommand, JobsListArgs, LogsArgs, ReportArgs, RetryArgs, ShowJobArgs, SubmitArgs, WaitArgs, WatchArgs,
 };
-pub use models::{CompareArgs, ExportArgs, ImportArgs, ListArgs, ModelsCommand, ShowArgs};
+pub use models::{CompareArgs, ExportArgs, ImportArgs, ListArgs, ModelsCommand, PublishArgs, ReproduceArgs, ShowArgs};
 pub use predict::PredictArgs;
 pub use rows::{AfterArgs, DataCommand, DataSchemaArgs, HeadArgs, LookArgs, ProfileArgs, RowFormat, SqlArgs, Stage, TextArgs};
 

@@ -8,6 +8,7 @@
 //! | `after-checkpoint-object` | a checkpoint's object is in the store; nothing names it yet |
 //! | `before-pointer` | a checkpoint is about to be named in the log |
 //! | `after-pointer` | it is named; the one before it still lies in the store |
+//! | `after-trial` | what some trials of a search gave on a fold is in the store |
 //! | `after-publish` | a version is in the registry; the log knows nothing of it |
 //! | `after-output` | a prediction's folder is in its place; the log knows nothing of it |
 //! | `before-end` | everything is done; the job's end is not in the log |

@@ -1,11 +1,12 @@
 //! The whole job is checked against the data before anything runs: a job with an error costs its user
 //! a second, not an hour. All errors are found at once.
 
+pub mod baseline;
+mod evaluation;
 mod existing;
+mod search;
 mod sections;
 mod warm;
-
-pub use existing::task_of as task_of_model;
 
 use serde::Serialize;
 use sheaf_dataflow::checks;
@@ -13,7 +14,7 @@ use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pipeline::{ColumnUse, Fitting};
 use sheaf_dataflow::plan::{Needs, Planned, plan};
 use sheaf_dataflow::stores::Stores;
-use sheaf_job::{Job, JobError, Limit, Split, TimeSplit, Train};
+use sheaf_job::{Evaluate, Job, JobError, Limit, Split, Train};
 use sheaf_learn::model::Task;
 use sheaf_learn::shard::Segment;
 use sheaf_learn::{metrics, registry};
@@ -116,11 +117,12 @@ async fn plan_known(sources: &Sources<'_>, job: &Job, known: Known, now_ns: i64)
     match (&job.model, job.warm_start()) {
         (Some(reference), _) => existing::plan_with(sources, job, reference, known.existing, now_ns).await,
         (None, Some(reference)) => warm::plan_with(sources, job, reference, known.earlier, now_ns).await,
-        (None, None) => plan_training(sources.stores, job, now_ns).await,
+        (None, None) => plan_training(sources, job, now_ns).await,
     }
 }
 
-async fn plan_training(stores: &Stores, job: &Job, now_ns: i64) -> Result<Plan, Fault> {
+async fn plan_training(sources: &Sources<'_>, job: &Job, now_ns: i64) -> Result<Plan, Fault> {
+    let stores = sources.stores;
     let mut errors = static_errors(job);
     errors.extend(sections::folders(stores, job).await);
     let planned = match plan(job, stores, now_ns).await {
@@ -139,6 +141,10 @@ async fn plan_training(stores: &Stores, job: &Job, now_ns: i64) -> Result<Plan, 
     };
     if let Some(error) = unfit(job, &fitting) {
         return Err(Fault::job(vec![error]));
+    }
+    search::check(job, &planned)?;
+    if let Some(train) = &job.train {
+        evaluation::check(sources, job, task_of(train), &planned).await?;
     }
     let columns = fitting.roles();
     let scored = match &job.predict {
@@ -213,11 +219,15 @@ fn describe(job: &Job, planned: &Planned, columns: Vec<ColumnUse>, scored: Optio
     phases.extend(job.write.prepared.as_ref().map(|_| "write prepared"));
     phases.extend(matches!(job.split, Some(Split::Time(_) | Split::Random { strata: Some(_), .. })).then_some("split"));
     phases.extend(job.model.is_none().then_some(["profile", "fit features"]).into_iter().flatten());
+    phases.extend(job.tune.as_ref().map(|_| "tune"));
     phases.extend(job.write.features.as_ref().map(|_| "write features"));
-    phases.extend(job.folds().map(|_| "cross-validate"));
+    phases.extend(job.folds().filter(|_| job.tune.is_none()).map(|_| "cross-validate"));
     phases.extend(job.train.as_ref().map(|_| "train"));
+    phases.extend((job.evaluate.calibrate.is_some() || job.evaluate.threshold.is_some()).then_some("decide"));
     let measured = |train: &&Train| job.columns.target.is_some() || task_of(train) == Task::Cluster;
     phases.extend(job.train.as_ref().filter(measured).map(|_| "evaluate"));
+    phases.extend(job.evaluate.looks_closer().then_some("assess"));
+    phases.extend(job.evaluate.explain.as_ref().map(|_| "explain"));
     phases.extend(job.train.as_ref().map(|_| "publish"));
     phases.extend(scored.as_ref().map(|_| "predict"));
     let mut warnings = planned.warnings.clone();
@@ -299,12 +309,7 @@ fn folds_without_use(job: &Job, train: &Train) -> Option<JobError> {
 /// Early stopping looks at validation rows: there must be some, of the split or of folds.
 fn no_validation(job: &Job, train: &Train) -> Option<JobError> {
     let asked = stops_early(train);
-    let there = match &job.split {
-        None => false,
-        Some(Split::Random { validation, folds, .. }) => *validation > 0.0 || folds.is_some(),
-        Some(Split::Column { .. }) => true,
-        Some(Split::Time(TimeSplit { validation, folds, .. })) => validation.is_some() || folds.is_some(),
-    };
+    let there = job.folds().is_some() || job.split.as_ref().is_some_and(Split::has_validation);
     let error = || JobError::at("train.early_stopping", "there is no validation segment to stop by");
     (asked && !there).then(|| error().hint("add one: `split: {by: random, validation: 0.1, test: 0.2}`"))
 }
@@ -312,7 +317,8 @@ fn no_validation(job: &Job, train: &Train) -> Option<JobError> {
 /// A learner without a target can be measured only where there is one all the same.
 fn nothing_to_measure_by(job: &Job, train: &Train) -> Option<JobError> {
     let free = task_of(train) == Task::Anomaly;
-    let asked = free && (!job.evaluate.metrics.is_empty() || !job.evaluate.limits.is_empty());
+    let wanted = Evaluate { segments: Vec::new(), ..job.evaluate.clone() };
+    let asked = free && (wanted != Evaluate::default() || job.tune.is_some());
     let error = || JobError::at("evaluate", "there is no target to measure the scores by");
     let hint = "name a column of two classes in `columns.target`, which is never learnt, or remove `evaluate`";
     (asked && job.columns.target.is_none()).then(|| error().hint(hint))
@@ -326,7 +332,7 @@ fn metric_errors(job: &Job, task: Task) -> Vec<JobError> {
             errors.push(unknown_metric(format!("evaluate.metrics[{i}]"), name, task));
         }
     }
-    for limit in &job.evaluate.limits {
+    for limit in job.evaluate.limits.iter().filter(|limit| job.evaluate.is_built_in(&limit.metric)) {
         if !metrics::known(task).contains(&metrics::canonical_name(&limit.metric)) {
             errors.push(unknown_metric(place_of(limit), &limit.metric, task));
         }
@@ -343,7 +349,7 @@ fn metric_errors(job: &Job, task: Task) -> Vec<JobError> {
 }
 
 fn place_of(limit: &Limit) -> String {
-    format!("evaluate.limits.{}.{}", limit.segment, limit.metric)
+    format!("evaluate.limits.{}", limit.name())
 }
 
 fn unknown_metric(place: String, name: &str, task: Task) -> JobError {
@@ -354,21 +360,6 @@ fn unknown_metric(place: String, name: &str, task: Task) -> JobError {
 /// The task of what is trained: what its predictions mean.
 pub fn task_of(train: &Train) -> Task {
     registry::task(&train.algorithm, &train.params).unwrap_or(Task::Regression)
-}
-
-/// The metrics to compute: those asked for, those that limits need, or the usual ones.
-pub fn metric_names(job: &Job, task: Task) -> Vec<String> {
-    let mut names: Vec<String> = job.evaluate.metrics.iter().map(|m| metrics::canonical_name(m).to_owned()).collect();
-    if names.is_empty() {
-        names = metrics::usual(task).iter().map(|m| (*m).to_owned()).collect();
-    }
-    for limit in &job.evaluate.limits {
-        let name = metrics::canonical_name(&limit.metric).to_owned();
-        if !names.contains(&name) {
-            names.push(name);
-        }
-    }
-    names
 }
 
 async fn predict(context: &Context, order: &Predict, now_ns: i64) -> Result<Checked, Fault> {

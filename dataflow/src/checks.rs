@@ -109,6 +109,7 @@ impl Rows {
         };
         let Job { version, name, seed, params, shard_rows, .. } = job.clone();
         Ok(Job {
+            tune: None,
             version,
             name,
             seed,

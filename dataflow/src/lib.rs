@@ -17,6 +17,7 @@ mod kept;
 mod load;
 pub mod look;
 pub mod matrix;
+pub mod measures;
 mod operators;
 pub mod optimizer;
 mod params;

@@ -88,8 +88,8 @@ pub async fn plan(job: &Job, stores: &Stores, now_ns: i64) -> Result<Planned, Da
 /// Whether the learner meets some rows at a time and these stand as they were stored, in several shards: then a batch would hold what
 /// came in together, a day or a class.
 fn wants_shuffled(job: &Job, planned: &Planned) -> bool {
-    let learner = job.train.as_ref().and_then(|train| sheaf_learn::registry::learner(&train.algorithm).ok());
-    learner.is_some_and(|learner| learner.wants_shuffled) && planned.general.is_none() && planned.shards() > 1
+    let mut learners = job.learners().iter().filter_map(|train| sheaf_learn::registry::learner(&train.algorithm).ok());
+    learners.any(|learner| learner.wants_shuffled) && planned.general.is_none() && planned.shards() > 1
 }
 
 /// New rows have no label: a query that asks for it cannot prepare them.

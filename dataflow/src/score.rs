@@ -25,9 +25,6 @@ use crate::prepared::PreparedShard;
 use crate::target::{TargetKind, TargetSpec};
 use crate::view::{CompiledView, View};
 
-/// Probability from which a row is predicted to be of the positive class.
-pub const THRESHOLD: f64 = 0.5;
-
 /// Everything that scoring needs; it travels to workers and stands in the model.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Scorer {
@@ -42,9 +39,17 @@ pub struct Scorer {
     /// What is written beside the predictions.
     #[serde(default)]
     pub details: Details,
+    /// What the features of a linear model add on average: contributions are measured from it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expected: Vec<f64>,
 }
 
 impl Scorer {
+    /// What writes the predictions of a model and nothing else.
+    pub fn new(pipeline: Pipeline, model: Model) -> Self {
+        Self { pipeline, model, key: Vec::new(), keep: Vec::new(), details: Details::default(), expected: Vec::new() }
+    }
+
     /// Prepared columns that scoring reads, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
         let mut out = View::scoring(&self.pipeline).inputs();
@@ -88,7 +93,7 @@ impl Scorer {
         }
         let finds_anomalies = self.model.kind().threshold().is_some();
         fields.extend(finds_anomalies.then(|| Field::new("anomaly", DataType::Boolean, true)));
-        let details = Columns::new(&self.details, &self.model, &features)?;
+        let details = Columns::new(self, &features)?;
         fields.extend(details.iter().flat_map(Columns::fields));
         unambiguous(&fields)?;
         Ok(CompiledScorer {
@@ -161,7 +166,7 @@ impl CompiledScorer {
         let scores = self.opened.predict(&encoded, 0..rows);
         let outputs = self.model.outputs(&self.features);
         let mut columns: Vec<ArrayRef> = self.carried.iter().map(|at| Arc::clone(batch.column(*at))).collect();
-        columns.extend(self.classes.as_ref().map(|classes| classes.of_scores(&scores)).transpose()?);
+        columns.extend(self.classes.as_ref().map(|classes| classes.of_scores(&scores, self.model.cut())).transpose()?);
         columns.extend((0..outputs).map(|output| {
             let numbers = scores.iter().skip(output).step_by(outputs).map(|s| (!s.is_nan()).then_some(*s));
             match (self.model.task(), output) {
@@ -171,7 +176,7 @@ impl CompiledScorer {
         }));
         columns.extend(self.model.anomalies(&scores).map(|flags| Arc::new(BooleanArray::from(flags)) as ArrayRef));
         if let Some(details) = &self.details {
-            columns.extend(details.make(&self.model, &self.features, &encoded)?);
+            columns.extend(details.make(self.model.bare(), &self.features, &encoded)?);
         }
         let made = |source| FitError::Arrow { what: "write predictions".into(), source };
         RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(made)
@@ -207,11 +212,11 @@ impl Classes {
         }
     }
 
-    /// The class of every row.
-    fn of_scores(&self, scores: &[f64]) -> Result<ArrayRef, FitError> {
+    /// The class of every row; of two the positive one from `cut` on.
+    fn of_scores(&self, scores: &[f64], cut: f64) -> Result<ArrayRef, FitError> {
         let class = |row: &[f64]| match row {
             row if row.iter().any(|s| s.is_nan()) => None,
-            [score] => Some(u32::from(*score >= THRESHOLD)),
+            [score] => Some(u32::from(*score >= cut)),
             row => Some(likeliest(row) as u32),
         };
         let rows = scores.chunks_exact(self.many.as_ref().map_or(1, Vec::len));

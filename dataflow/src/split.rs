@@ -57,6 +57,9 @@ pub enum SplitRule {
         column: String,
         /// Text of train, validation and test rows, in this order.
         values: [String; 3],
+        /// Validation rows train as well.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        joined: bool,
     },
     /// By a time; rows between two segments are left out.
     Time {
@@ -100,10 +103,10 @@ impl SplitRule {
                 let (seed, query) = (seed.unwrap_or(job.seed), query.clone().or_else(|| group.clone()));
                 SplitRule::Random { seed, test: *test, validation: *validation, query, folds: folds.unwrap_or(0) }
             }
-            Some(Split::Column { column, train, validation, test }) => {
+            Some(Split::Column { column, train, validation, test, joined }) => {
                 let value = |given: &Option<String>, segment: Segment| given.clone().unwrap_or_else(|| segment.name().into());
                 let values = [value(train, Segment::Train), value(validation, Segment::Validation), value(test, Segment::Test)];
-                SplitRule::Column { column: column.clone(), values }
+                SplitRule::Column { column: column.clone(), values, joined: *joined }
             }
             Some(Split::Time(split)) => {
                 let column = split.column.clone().or_else(|| job.columns.time.clone()).unwrap_or_default();
@@ -163,7 +166,10 @@ impl SplitRule {
                 return by_class(column, (Cells::new(*seed), *folds, cuts), classes, row_ids);
             }
             (SplitRule::Time { column, bounds }, Some(times)) => return by_time(column, *bounds, times),
-            (SplitRule::Column { column, values }, Some(text)) => by_text(column, values, text)?,
+            (SplitRule::Column { column, values, joined }, Some(text)) => {
+                let place = |segment| if *joined && segment == Segment::Validation { Segment::Train } else { segment };
+                by_text(column, values, text)?.into_iter().map(place).collect()
+            }
             (SplitRule::Test, _) => vec![Segment::Test; rows],
             _ => vec![Segment::Train; rows],
         };
@@ -178,7 +184,7 @@ impl SplitRule {
 
     /// Every value of the rule's column, checked over all rows at once.
     pub(crate) fn judge(&self, seen: &Seen) -> Result<(), FitError> {
-        let SplitRule::Column { column, values } = self else { return Ok(()) };
+        let SplitRule::Column { column, values, .. } = self else { return Ok(()) };
         if seen.nulls > 0 {
             return Err(unknown(column, values, "null", seen.nulls, seen.rows));
         }
@@ -418,7 +424,7 @@ mod tests {
     #[test]
     fn an_unknown_value_is_named() {
         let values = Segment::ALL.map(|s| s.name().to_string());
-        let rule = SplitRule::Column { column: "part".into(), values };
+        let rule = SplitRule::Column { column: "part".into(), values, joined: false };
         let text: ArrayRef = Arc::new(StringArray::from(vec!["train", "holdout", "holdout", "test"]));
         let error = rule.places(4, &[], Some(&text)).err().unwrap().to_string();
         assert!(error.starts_with("split column `part` is `holdout` in 2 of 4 rows"), "{error}");

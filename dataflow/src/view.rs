@@ -1,11 +1,13 @@
 //! How prepared rows become an encoded shard: which fitted steps apply, which columns come out and how,
 //! and where rows stand. A view is data: it travels to every worker, which compiles it once.
 
+mod beside;
 mod compiled;
 mod parts;
 
+pub use beside::Beside;
 pub use compiled::CompiledView;
-pub(crate) use compiled::role_error;
+pub(crate) use compiled::{Reading, reading, role_error};
 pub use parts::Part;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +77,8 @@ pub enum Source {
     Text(String),
     /// A column as canonical text, of which long ones are shortened: for a look that no fit shares.
     Glimpse(String),
+    /// Something of the prepared rows that no step changes.
+    Beside(Beside),
     /// 1 or 0 per row.
     Flag {
         /// What makes it 1.
@@ -149,6 +153,7 @@ impl View {
         if let RowIds::OfColumns(columns) = &self.row_ids {
             out.extend(columns.iter().cloned());
         }
+        out.extend(self.beside().flat_map(Beside::inputs));
         for filter in self.conditions() {
             out.extend(crate::features::expression::mentioned(filter, &self.columns, &self.params));
         }
@@ -168,9 +173,25 @@ impl View {
         tested.chain(flags.filter_map(|(_, filter)| filter.as_deref())).chain(self.filter.as_deref())
     }
 
+    fn beside(&self) -> impl Iterator<Item = &Beside> {
+        self.outputs.iter().filter_map(|output| if let Source::Beside(beside) = &output.source { Some(beside) } else { None })
+    }
+
+    /// Adds a column behind the others, unless it is there; gives its place.
+    pub fn add(&mut self, beside: Beside) -> usize {
+        let output = Output { name: beside.name(), source: Source::Beside(beside) };
+        self.outputs.iter().position(|known| *known == output).unwrap_or_else(|| {
+            self.outputs.push(output);
+            self.outputs.len() - 1
+        })
+    }
+
     /// Whether the view reads the ids of prepared rows.
     pub(crate) fn reads_row_ids(&self) -> bool {
-        self.row_ids == RowIds::OfRows || self.split.reads_row_ids() || run::tell_training_rows(&self.lowered().0)
+        self.row_ids == RowIds::OfRows
+            || self.beside().any(|beside| *beside == Beside::Lot(None))
+            || self.split.reads_row_ids()
+            || run::tell_training_rows(&self.lowered().0)
     }
 
     /// The schema of the shards that the view makes.
@@ -181,10 +202,10 @@ impl View {
                 Some(at) => traced.swap_remove(at),
                 None => number(&output.name),
             },
-            Source::Text(_) | Source::Glimpse(_) => {
+            Source::Text(_) | Source::Glimpse(_) | Source::Beside(Beside::Text(_)) => {
                 Feature { name: output.name.clone(), kind: FeatureKind::Slots { names: Vec::new() } }
             }
-            Source::Number(_) | Source::Flag { .. } => number(&output.name),
+            Source::Number(_) | Source::Flag { .. } | Source::Beside(_) => number(&output.name),
         };
         let classes = self.target.as_ref().map(TargetSpec::classes).unwrap_or_default();
         Schema { features: self.outputs.iter().map(feature).collect(), classes }
@@ -217,7 +238,7 @@ impl Output {
             Source::Feature => Some(&self.name),
             Source::Number(column) | Source::Text(column) | Source::Glimpse(column) => Some(column),
             Source::Flag { test: Test::Null(column) | Test::Outside { column, .. }, .. } => Some(column),
-            Source::Flag { test: Test::Row | Test::True(_), .. } => None,
+            Source::Flag { test: Test::Row | Test::True(_), .. } | Source::Beside(_) => None,
         }
     }
 }

@@ -11,7 +11,6 @@ use fitting::{encode, errors, fit, job, session, shards};
 use serde_json::{Value, json};
 use sheaf_dataflow::score::{CompiledScorer, Scorer};
 use sheaf_dataflow::view::View;
-use sheaf_job::Details;
 use sheaf_job::Job;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::ProgramSpec;
@@ -55,7 +54,7 @@ fn train(job: &Job, batch: &RecordBatch) -> CompiledScorer {
     let encoded = encode(&View::features(job, &pipeline), &shards(batch, 64)).unwrap();
     let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
-    let scorer = Scorer { pipeline, model, key: Vec::new(), keep: Vec::new(), details: Details::default() };
+    let scorer = Scorer::new(pipeline, model);
     scorer.compile(batch.schema(), &session()).unwrap()
 }
 
@@ -92,7 +91,7 @@ fn of_equally_likely_classes_the_first_is_predicted() {
     let (pipeline, _, _) = fit(&of("grade", json!({})), &batch, 64).unwrap();
     let model = json!({"trees": {"task": "multiclass", "link": "softmax", "base": [-1.0, 0.5, 0.5], "trees": []}});
     let model: Model = serde_json::from_value(model).unwrap();
-    let mut scorer = Scorer { pipeline, model, key: Vec::new(), keep: Vec::new(), details: Details::default() };
+    let mut scorer = Scorer::new(pipeline, model);
     let scored = scorer.compile(batch.schema(), &session()).unwrap().score(&batch).unwrap();
     assert!(scored["prediction"].as_primitive::<Int32Type>().values().iter().all(|grade| *grade == 4));
     assert_eq!(scored["prediction"].data_type(), &DataType::Int32);

@@ -63,7 +63,14 @@ fn train(job: &Job, batch: &RecordBatch) -> Scorer {
     let encoded = encode(&View::features(job, &pipeline), &shards(batch, 1536)).unwrap();
     let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
-    let scorer = Scorer { pipeline, model, key: vec!["id".into()], keep: vec!["city".into()], details: Details::default() };
+    let scorer = Scorer {
+        pipeline,
+        model,
+        key: vec!["id".into()],
+        keep: vec!["city".into()],
+        details: Details::default(),
+        expected: Vec::new(),
+    };
     serde_json::from_str(&serde_json::to_string(&scorer).unwrap()).unwrap()
 }
 

@@ -109,7 +109,8 @@ features:                        # fitted on training rows only
 train:
   algorithm: logistic_regression
   l2: 0.001
-evaluate:                        # to come, when slices are read:  slices: [sex, region]
+evaluate:
+  slices: [sex, region]
   metrics: [auc, pr_auc, log_loss, brier]
   limits:
     test.auc: {min: 0.7}

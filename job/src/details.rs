@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{JobError, Train};
 
-/// What is written beside predictions of a model of trees.
+/// What is written beside predictions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Details {
@@ -35,7 +35,9 @@ pub const MOST_ENTRIES: usize = 10_000;
 
 /// Learners whose models are trees.
 const TREES: [&str; 4] = ["decision_tree", "extra_trees", "gradient_boosting", "random_forest"];
-/// Those of them whose trees stand beside each other.
+/// Learners whose models have contributions, and neither leaves nor stages.
+const LINEAR: [&str; 2] = ["linear_regression", "logistic_regression"];
+/// Learners whose trees stand beside each other.
 const FORESTS: [&str; 2] = ["extra_trees", "random_forest"];
 /// Trees of a learner that does not say.
 const DEFAULT_TREES: u64 = 100;
@@ -49,7 +51,7 @@ impl Details {
 
     /// What a model of this learner does not have, the first of it, by its place in `predict`.
     pub fn refused_by(&self, algorithm: &str) -> Option<JobError> {
-        let key = *self.asked().first()?;
+        let key = self.asked().into_iter().find(|key| *key != "explain" || !LINEAR.contains(&algorithm))?;
         if !TREES.contains(&algorithm) {
             return Some(not_of_trees(key, &format!("`{algorithm}`")).at_place(key));
         }
@@ -106,8 +108,12 @@ impl Refusal {
 
 /// What only trees have, asked of something else.
 pub fn not_of_trees(key: &str, what: &str) -> Refusal {
-    let message = format!("`{key}` is offered for models of trees ({}), and this one is of {what}", TREES.join(", "));
-    let hint = "leave it out; what a linear model makes of each feature are its coefficients: `sheaf models show`".into();
+    let (others, hint) = match key {
+        "explain" => (" and linear ones", "leave it out; what features mean to any model says `evaluate: {explain: true}`"),
+        _ => ("", "leave it out"),
+    };
+    let message = format!("`{key}` is offered for models of trees ({}){others}, and this one is of {what}", TREES.join(", "));
+    let hint = hint.to_owned();
     Refusal { message, hint }
 }
 
@@ -129,7 +135,8 @@ mod tests {
         assert_eq!(refused("gradient_boosting", 10_000, &all), "fine");
         assert_eq!(refused("linear_regression", 1, &Details::default()), "fine");
         let linear = refused("linear_regression", 1, &all);
-        assert!(linear.starts_with("predict.explain: `explain` is offered for models of trees (decision_tree"), "{linear}");
+        assert!(linear.starts_with("predict.leaves: `leaves` is offered for models of trees (decision_tree"), "{linear}");
+        assert_eq!(all.refused_by("mlp").unwrap().path, "predict.explain");
         assert!(refused("random_forest", 9, &all).starts_with("predict.staged: `random_forest` has no stages"));
         assert!(refused("gradient_boosting", 10_001, &all).contains("`leaves` would write 10001 numbers"));
         let staged = Details { leaves: false, ..all };

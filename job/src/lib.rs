@@ -6,12 +6,15 @@
 pub mod checks;
 pub mod csv;
 mod details;
+mod evaluate;
 pub mod features;
 pub mod file;
 mod format;
 pub mod reading;
 pub mod reference;
+mod split;
 mod time_split;
+mod tune;
 
 use std::collections::BTreeMap;
 
@@ -21,8 +24,11 @@ use sheaf_learn::algorithms::warm_start;
 
 pub use csv::{CsvOptions, DateOrder};
 pub use details::{Details, Explain, MOST_CONTRIBUTIONS, MOST_ENTRIES, Refusal, not_of_trees};
+pub use evaluate::{Baseline, Confidence, Evaluate, Explanation, FOLDS, Fairness, Limit};
 pub use format::Format;
+pub use split::{Split, Strata};
 pub use time_split::{Bounds, Since, TimeSplit, written as written_time};
+pub use tune::{MOST_TRIALS, Tune};
 
 use reading::Rules;
 
@@ -62,9 +68,12 @@ pub struct Job {
     /// Feature steps, in order.
     #[serde(default)]
     pub features: Vec<FeatureStep>,
-    /// What is trained; absent: a check or transform job.
+    /// What is trained; absent: a check or transform job. Of a search the first learner, and in a model's record the winner.
     #[serde(default)]
     pub train: Option<Train>,
+    /// The search for the best learner and settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tune: Option<Box<Tune>>,
     /// Metrics and limits.
     #[serde(default)]
     pub evaluate: Evaluate,
@@ -284,57 +293,6 @@ impl TryFrom<BTreeMap<String, Value>> for Rule {
     }
 }
 
-/// How rows get their segment.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "by", deny_unknown_fields)]
-pub enum Split {
-    /// By a salted hash of the row id; fractions of all rows.
-    Random {
-        /// Fraction for test, 0 ≤ f < 1.
-        #[serde(default)]
-        test: f64,
-        /// Fraction for validation.
-        #[serde(default)]
-        validation: f64,
-        /// Own seed; else the job's.
-        #[serde(default)]
-        seed: Option<u64>,
-        /// Folds that training rows are drawn into: a model of the others is measured on each.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        folds: Option<u32>,
-        /// The same shares of the rows of every value of a column.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        strata: Option<Strata>,
-    },
-    /// By a text column that says `train`, `validation` or `test` (values can be renamed).
-    Column {
-        /// The prepared column; it becomes a role, never a feature.
-        column: String,
-        /// Value that means train; default "train".
-        #[serde(default)]
-        train: Option<String>,
-        /// Value that means validation; default "validation".
-        #[serde(default)]
-        validation: Option<String>,
-        /// Value that means test; default "test".
-        #[serde(default)]
-        test: Option<String>,
-    },
-    /// By time: what is newest tests.
-    Time(TimeSplit),
-}
-
-/// What a split takes the same shares of.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Strata {
-    /// The prepared column; absent: the target.
-    pub column: Option<String>,
-    /// Its values, each with the cells of draws at which test, validation and every fold but the last end; known when all rows are.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub cuts: Vec<(String, Vec<u32>)>,
-}
-
 /// What is trained.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -344,44 +302,6 @@ pub struct Train {
     /// Its own parameters, checked by the algorithm.
     #[serde(default)]
     pub params: BTreeMap<String, Value>,
-}
-
-/// Metrics and limits.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Evaluate {
-    /// Metric names; empty: the usual ones of the task.
-    pub metrics: Vec<String>,
-    /// Segments whose rows are scored and measured: train, validation, test; empty: all.
-    pub segments: Vec<String>,
-    /// Limits by `segment.metric`, in the order of the file.
-    pub limits: Vec<Limit>,
-}
-
-impl Evaluate {
-    /// Whether the rows of a segment are measured; folds always are.
-    pub fn measures(&self, segment: &str) -> bool {
-        segment == FOLDS || self.segments.is_empty() || self.segments.iter().any(|name| name == segment)
-    }
-}
-
-/// What a limit calls the means over the folds, beside the segments.
-pub const FOLDS: &str = "folds";
-
-/// A bound on one metric of one segment.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Limit {
-    /// train, validation, test or [`FOLDS`].
-    pub segment: String,
-    /// Metric name.
-    pub metric: String,
-    /// Smallest allowed value.
-    #[serde(default)]
-    pub min: Option<f64>,
-    /// Largest allowed value.
-    #[serde(default)]
-    pub max: Option<f64>,
 }
 
 /// Where the model goes.
@@ -499,6 +419,7 @@ impl Job {
             split: None,
             features: Vec::new(),
             train: None,
+            tune: None,
             evaluate: Evaluate::default(),
             publish: None,
             predict: None,

@@ -48,6 +48,12 @@ impl Symmetric {
         self.packed[at] += value;
     }
 
+    /// Adds factor · x xᵀ.
+    pub fn add_square(&mut self, x: &[f64], factor: f64) {
+        let products = x.iter().enumerate().flat_map(|(i, a)| x[i..].iter().map(move |b| factor * a * b));
+        self.packed.iter_mut().zip(products).for_each(|(element, product)| *element += product);
+    }
+
     /// Multiplies every element.
     pub fn scale(&mut self, factor: f64) {
         self.packed.iter_mut().for_each(|a| *a *= factor);

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::algorithm::LearnError;
 use crate::clusters::model::ClusterModel;
+use crate::decision::{DecidedModel, EVEN};
 use crate::isolation::model::IsolationModel;
 use crate::kernels::Level;
 use crate::networks::NetworkModel;
@@ -55,6 +56,8 @@ kinds! {
     Clusters(ClusterModel),
     /// Layers of a neural network.
     Network(NetworkModel),
+    /// A model of two classes with a calibration or a threshold of its own.
+    Decided(DecidedModel),
 }
 
 /// What a kind of model must say; everything else is the same for all.
@@ -132,12 +135,25 @@ pub struct Fitted {
     pub loss: Option<f64>,
     /// What the user should know.
     pub warnings: Vec<String>,
+    /// Of linear models what each feature adds to each score on average: [`crate::explain::linear::expected`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expected: Vec<f64>,
 }
 
 impl Model {
     /// What the model predicts.
     pub fn task(&self) -> Task {
         self.kind().task()
+    }
+
+    /// The model as it was trained, without calibration and threshold.
+    pub fn bare(&self) -> &Model {
+        if let Model::Decided(decided) = self { &decided.model } else { self }
+    }
+
+    /// The probability from which a row is predicted to be of the positive one of two classes.
+    pub fn cut(&self) -> f64 {
+        if let Model::Decided(decided) = self { decided.threshold } else { EVEN }
     }
 
     /// Numbers that a row is predicted as: one, a probability for each class, or a cluster and a distance.

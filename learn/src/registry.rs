@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::algorithm::LearnError;
+use crate::algorithms::glm::path;
 use crate::algorithms::{
     decision_tree, extra_trees, gradient_boosting, isolation_forest, kmeans, linear_regression, logistic_regression, mlp,
     random_forest,
 };
+use crate::decision::scores;
+use crate::explain::sample;
 use crate::kernels::Level;
+use crate::metrics::assess;
 use crate::model::Task;
 use crate::parameter::Param;
 use crate::program::{Program, ProgramSpec, together};
@@ -37,16 +41,20 @@ pub const ALGORITHMS: &[Entry] = &[
     statistic("duplicates", "rows whose id stands more than once", |spec, _| duplicates::build(spec)),
     statistic("examples", "the first rows of which something is true", |spec, _| examples::build(spec)),
     statistic("moments", "count, missing, mean, variance, min and max of each column", moments::build),
+    statistic(path::NAME, "linear models that differ in their penalties, in the same passes", path::build),
     statistic("power", "the power that makes each column most like a normal one", |spec, _| power::build(spec)),
     statistic("predictions", "what a model predicts for training rows", |spec, _| predictions::build(spec)),
     statistic("profile", "what the training rows look like, column by column", profile::build),
     statistic("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
     statistic("relations", "what columns have to do with the target", |spec, _| relations::build(spec)),
+    statistic(sample::NAME, "some rows, drawn by their lots", |spec, _| sample::build(spec)),
+    statistic(scores::NAME, "both classes by the score of a model", |spec, _| scores::build(spec)),
     statistic("strata", "where the rows of each value of a column are drawn to", |spec, _| strata::build(spec)),
     statistic("target_summary", "what a target column holds", |spec, _| target_summary::build(spec)),
     statistic(together::NAME, "several statistics in one pass, each over its own columns", together::build),
     statistic("vocabulary", "distinct values of each column with their counts", |spec, _| vocabulary::build(spec)),
     statistic("words", "terms of the texts of each column", |spec, _| words::build(spec)),
+    Entry { kind: Kind::Metric, ..statistic(assess::NAME, "metrics of several models, of slices and of drawn rows", assess::build) },
     Entry { kind: Kind::Metric, ..statistic("metrics", "exact metrics of a model per segment", crate::metrics::build) },
 ];
 
@@ -159,6 +167,7 @@ const EVERYWHERE: &[(&str, &str)] = &[
     ("n_jobs", "threads are a flag, not a part of the job: `--threads`"),
     ("random_state", "the seed stands at the top of the job: `seed`"),
     ("threshold", "it belongs to evaluation: `evaluate.threshold`"),
+    ("calibrate", "it belongs to evaluation: `evaluate.calibrate`"),
     ("verbose", "progress is always reported: leave it out"),
     ("test_size", "write `split: {by: random, test: …}`"),
     ("validation_split", "write `split: {by: random, validation: …}`"),
@@ -174,7 +183,7 @@ const EVERYWHERE: &[(&str, &str)] = &[
 ];
 
 /// Parameters that are reserved for every learner.
-const LATER: &[&str] = &["class_weight", "early_stopping", "warm_start", "calibrate", "sample"];
+const LATER: &[&str] = &["class_weight", "early_stopping", "warm_start", "sample"];
 
 /// Learners that are reserved.
 const LATER_LEARNERS: &[&str] = &[
@@ -218,8 +227,12 @@ impl Entry {
 
     /// The parameter that early stopping leaves less of, where there is such a thing: trees, epochs.
     pub fn rounds(&self) -> Option<&'static Param> {
-        let named = |names: &[&str]| self.params.iter().find(|param| names.contains(&param.name));
-        named(&["early_stopping"]).and_then(|_| named(&["trees", "epochs"]))
+        self.effort().filter(|_| self.params.iter().any(|param| param.name == "early_stopping"))
+    }
+
+    /// The parameter that says how long it trains, where there is one: trees, epochs.
+    pub fn effort(&self) -> Option<&'static Param> {
+        self.params.iter().find(|param| ["trees", "epochs"].contains(&param.name))
     }
 
     /// Whether it learns a target; without one it may be measured by one.

@@ -1,6 +1,8 @@
 //! Encoded shards: what kernels read. Plain vectors, one per column; rows stably grouped by segment.
 //! It never knows files or Arrow; `sheaf-dataflow` fills it.
 
+mod picked;
+
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
 

@@ -170,7 +170,9 @@ fn as_scikit_learn() {
         for (size, per_pass) in [(64, 1 << 20), (1536, 1 << 20), (100_000, 1 << 20), (512, 300)] {
             let found = output(run(&*case.program(per_pass), &rows.shards(size)));
             assert_eq!(found.rows["test"], case.rows as u64);
-            assert!(found.undefined.is_empty());
+            // Some predictions of numbers are negative, and have no logarithm.
+            let mut undefined = found.undefined.values().flat_map(BTreeMap::keys);
+            assert!(undefined.all(|name| name == "rmsle" || name.ends_with("_deviance")), "{:?}", found.undefined);
             assert_eq!(found.segments["test"].len(), known(case.task).len());
             for (metric, expected) in &case.metrics {
                 let value = found.segments["test"][metric].unwrap();
@@ -298,7 +300,12 @@ fn what_is_not_defined_says_why() {
         for (name, value) in &found.segments["train"] {
             assert_eq!(value.is_none(), reasons.contains_key(name), "{name}");
         }
-        reasons.into_iter().map(|(name, reason)| format!("{name}: {reason}")).collect::<Vec<_>>()
+        let first = &known(task)[..if task == Task::Binary { 8 } else { 4 }];
+        reasons
+            .into_iter()
+            .filter(|(name, _)| first.contains(&name.as_str()))
+            .map(|(name, reason)| format!("{name}: {reason}"))
+            .collect::<Vec<_>>()
     };
     let one_class = "auc: the segment has one class only";
     let none_positive = ["no row is positive or predicted positive", "no row is positive", "no row is predicted positive"];

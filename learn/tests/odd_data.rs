@@ -5,9 +5,11 @@
 
 use serde_json::{Value, json};
 use sheaf_learn::metrics;
+use sheaf_learn::metrics::assess::{Assessed, Assessment, Measured};
+use sheaf_learn::model::Model;
 use sheaf_learn::program::{Program, ProgramSpec, State, run};
 use sheaf_learn::registry::{ALGORITHMS, Kind};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema, Segment};
 use sheaf_learn::task::Task;
 
 fn schema(names: &[&str]) -> Schema {
@@ -181,6 +183,18 @@ fn variants(name: &str, schema: &Schema) -> Vec<Value> {
             vec![linear("binary"), linear("regression"), many]
         }
         "counts" | "covariance" | "moments" | "target_summary" => vec![json!({})],
+        "penalties" => ["linear_regression", "logistic_regression"].map(|name| json!({"algorithm": name, "each": [{}, {"l1": 0.1}, {"l2": 1}]})).to_vec(),
+        "sample" => vec![json!({"segment": "train", "seed": 7, "most": 3})],
+        "scores" => vec![json!({"model": linear("binary")["model"], "features": schema.features.len(), "terms": []})],
+        "assess" => {
+            let of = |task: &str| {
+                let model: Model = serde_json::from_value(linear(task)["model"].take()).unwrap();
+                let (features, names) = (schema.features.len(), known(task).into_iter().map(str::to_owned).collect());
+                let asked = Assessment::of(model.task(), vec![model; 2], features, Segment::Train, names);
+                json!(Assessment { lots: features.checked_sub(1), replicates: 3 * features as u32, ..asked })
+            };
+            vec![of("binary"), of("regression")]
+        }
         "profile" => vec![json!({"draw": draw})],
         "predictions" => ["regression", "binary"].map(|task| json!({"model": linear(task)["model"], "draw": draw})).to_vec(),
         other => panic!("say with which parameters `{other}` is tried"),
@@ -214,6 +228,11 @@ fn is_explained(name: &str, text: &str) -> bool {
 }
 
 fn reasons_are_given(text: &str) -> bool {
+    if let Ok(Assessed { models, replicates, .. }) = serde_json::from_str(text) {
+        let are_given =
+            |found: &Measured| found.metrics.iter().all(|(name, v)| v.is_none() == found.undefined.contains_key(name));
+        return models.iter().chain(&replicates).all(are_given);
+    }
     let result: Value = serde_json::from_str(text).unwrap();
     let Some(undefined) = result["undefined"].as_object() else { return false };
     result["segments"].as_object().unwrap().iter().all(|(segment, metrics)| {
@@ -226,7 +245,7 @@ fn reasons_are_given(text: &str) -> bool {
 }
 
 fn is_learner(what: &str) -> bool {
-    ALGORITHMS.iter().any(|e| e.kind == Kind::Learner && what.starts_with(&format!("{} ", e.name)))
+    ALGORITHMS.iter().any(|e| (e.kind == Kind::Learner || e.name == "penalties") && what.starts_with(&format!("{} ", e.name)))
 }
 
 #[test]
@@ -253,7 +272,7 @@ fn shards_without_columns_are_answered() {
             |i: u32| EncodedShard { row_ids: Some(vec![1, 2, u128::from(i)].into()), ..shard(i, Vec::new(), target.clone()) };
         for (what, found) in everything(&[], &[of(0), of(1), EncodedShard::default()]) {
             let classes = what.contains("binary") || what.contains("multiclass");
-            match what.starts_with("logistic") || what.starts_with("kmeans") || classes || what.starts_with("gradient_boosting") {
+            match what.contains("logistic") || what.starts_with("kmeans") || classes || what.starts_with("gradient_boosting") {
                 true => {}
                 false => assert!(found.is_ok(), "{what} {found:?}"),
             }

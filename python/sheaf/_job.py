@@ -19,6 +19,7 @@ from ._cluster import Cluster, session, store
 from ._frames import is_frame, is_place, read_stream, to_table
 from ._model import Model
 from ._program import Broken, SheafError, call, call_json
+from ._results import slices, trials
 from ._yaml import write
 
 Tables = Mapping[str, Any]
@@ -275,6 +276,16 @@ class Run:
             raise SheafError(f"job {self.id} trained no model")
         name = f"{found['name']}@{found['version']}" if found.get("name") else found.get("reference", self.id)
         return Model(name, str(self.result.get("store") or store()))
+
+    @property
+    def leaderboard(self) -> pa.Table:
+        """The trials of its search, the best first: settings, mean and spread of each metric, seconds."""
+        return trials(self.result)
+
+    @property
+    def slices(self) -> pa.Table:
+        """The metrics of each slice, a row each."""
+        return slices(self.result)
 
     def report(self, path: str | os.PathLike[str] | None = None) -> str:
         """The report as one HTML page; written to a file, too, if one is named."""

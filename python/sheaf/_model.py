@@ -45,6 +45,19 @@ class Model:
         """Of a model of trees, by feature."""
         return self.record.get("importances") or {}
 
+    def publish_trial(self, trial: int, *, name: str | None = None, alias: str | None = None) -> Model:
+        """Trains another trial of the search that this model won, on this machine, and publishes it."""
+        options = [
+            f"--{key}={value}"
+            for key, value in (("trial", trial), ("name", name), ("alias", alias))
+            if value is not None
+        ]
+        options += [
+            f"--table={table['name']}={table['path']}" for table in self.record["job"]["tables"] if table["path"]
+        ]
+        made = call_json(["models", "publish", self.reference, *options, "--store", self.store, "--quiet"])["model"]
+        return Model(f"{made['name']}@{made['version']}", self.store)
+
     def predict(
         self,
         rows: Any = None,

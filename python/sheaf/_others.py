@@ -95,6 +95,11 @@ class Comparison:
         """The metrics of each model by its reference; empty where the rows do not say what came true."""
         return {model["reference"]: model["metrics"] or {} for model in self.facts["models"]}
 
+    @property
+    def tests(self) -> dict[str, dict[str, Any]]:
+        """Of each model but the first, by metric: its `difference` to that, `interval`, `p_value` and `verdict`."""
+        return {other["model"]: other["tests"] or {} for other in self.facts["differences"]}
+
 
 def compare(
     models: Sequence[Model | str],

@@ -9,7 +9,9 @@ frames, where this package is installed.
 
 from __future__ import annotations
 
+import atexit
 import base64
+import datetime
 import json
 import os
 import platform
@@ -105,8 +107,6 @@ def _began(result: Mapping[str, Any]) -> int:
     now = ((result.get("params") or {}).get("now") or {}).get("timestamp")
     if not now:
         return int(time.time() * 1000)
-    import datetime
-
     moment = datetime.datetime.strptime(str(now)[:19], "%Y-%m-%dT%H:%M:%S")
     return int(moment.replace(tzinfo=datetime.timezone.utc).timestamp() * 1000)
 
@@ -254,7 +254,7 @@ class _Server:
         if parts.scheme != "mlflow-artifacts":
             raise SheafError(
                 f"the experiment keeps artifacts at {place}, which only MLflow's own client writes: "
-                "start the server with --serve-artifacts (its default), or log with model=False"
+                "start the server with --serve-artifacts (its default)"
             )
         # `mlflow-artifacts://HOST/…` names another server.
         base = f"{self.uri.partition('://')[0]}://{parts.netloc}" if parts.netloc else self.uri
@@ -279,8 +279,6 @@ class _Loaded:
     """A model as MLflow calls it."""
 
     def __init__(self, file: str) -> None:
-        import atexit
-
         place = tempfile.mkdtemp(prefix="sheaf-mlflow-")
         atexit.register(shutil.rmtree, place, True)
         taken = call_json(["models", "import", file, "--store", place])

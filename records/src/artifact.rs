@@ -23,6 +23,9 @@ pub struct Artifact {
     pub pipeline: Pipeline,
     /// Weights.
     pub model: Model,
+    /// What each feature of a linear model added to each score on average in training. It explains, does not predict, and is not hashed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expected: Vec<f64>,
     /// The hash of a model of format 1, which covers its document as it was stored.
     #[serde(skip)]
     stored: Option<String>,
@@ -44,7 +47,14 @@ struct Head {
 impl Artifact {
     /// An artifact of this build.
     pub fn new(pipeline: Pipeline, model: Model) -> Self {
-        Self { format_version: FORMAT_VERSION, numeric_version: NUMERIC_VERSION, pipeline, model, stored: None }
+        Self {
+            format_version: FORMAT_VERSION,
+            numeric_version: NUMERIC_VERSION,
+            pipeline,
+            model,
+            expected: Vec::new(),
+            stored: None,
+        }
     }
 
     /// The model hash: SHA-256 of the canonical JSON of what predicts (floats by their bits).

@@ -77,6 +77,27 @@ pub struct ModelId {
     pub artifact: String,
 }
 
+impl ModelId {
+    /// The model of a record, which was found by this reference.
+    pub fn of(reference: &str, record: &Record) -> Self {
+        Self {
+            reference: reference.to_owned(),
+            name: record.name.clone(),
+            version: record.version,
+            sha256: record.sha256.clone(),
+            artifact: record.artifact.clone(),
+        }
+    }
+
+    /// A reference that always leads to the same model.
+    pub fn pinned(&self) -> String {
+        match (&self.name, self.version) {
+            (Some(name), Some(version)) => format!("{name}@{version}"),
+            _ => self.reference.clone(),
+        }
+    }
+}
+
 /// A job with an existing model, as it was resolved when the job was accepted: aliases may move on afterwards.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Existing {
@@ -89,13 +110,7 @@ pub struct Existing {
 impl Existing {
     /// The job with a model's tables, prepare and columns where it has none of its own.
     pub fn new(job: &Job, reference: &str, record: &Record) -> Self {
-        let model = ModelId {
-            reference: reference.to_owned(),
-            name: record.name.clone(),
-            version: record.version,
-            sha256: record.sha256.clone(),
-            artifact: record.artifact.clone(),
-        };
+        let model = ModelId::of(reference, record);
         Self { job: with_model(job, &record.remembered_job()), model }
     }
 
@@ -268,6 +283,7 @@ pub fn scoring(job: &Job) -> Job {
         split: None,
         features: Vec::new(),
         train: None,
+        tune: None,
         evaluate: Evaluate::default(),
         publish: None,
         predict: None,

@@ -33,6 +33,7 @@ fn numbers(batch: &RecordBatch, column: usize) -> Vec<f64> {
 
 fn scored(imported: &Imported, rows: &RecordBatch) -> RecordBatch {
     let scorer = Scorer {
+        expected: Vec::new(),
         pipeline: imported.artifact.pipeline.clone(),
         model: imported.artifact.model.clone(),
         key: Vec::new(),
@@ -128,11 +129,11 @@ fn what_cannot_be_a_model_here_says_why() {
     assert!(refused(b"\x80\x04\x95", &none).hint.contains("save_model"));
     assert!(refused(b"hello", &none).hint.contains("`.onnx`"));
     let json = String::from_utf8(file("xgb-squares.json")).unwrap();
-    assert!(refused(json[..json.len() / 2].as_bytes(), &none).message.contains("cut off"));
+    assert!(refused(&json.as_bytes()[..json.len() / 2], &none).message.contains("cut off"));
     assert!(refused(json.replace("reg:squarederror", "my:own").as_bytes(), &none).message.contains("`my:own`"));
     assert!(refused(&file("xgb-town.json"), &none).hint.contains("--categories town="));
     let text = String::from_utf8(file("lgb-squares.txt")).unwrap();
-    assert!(refused(text[..text.len() / 3].as_bytes(), &none).message.contains("cut off"));
+    assert!(refused(&text.as_bytes()[..text.len() / 3], &none).message.contains("cut off"));
     assert!(refused(text.replace("is_linear=0", "is_linear=1").as_bytes(), &none).message.contains("linear models"));
     assert!(refused(&file("skl-forest.onnx"), &none).hint.contains("--columns"));
     let two = Said { columns: vec!["a".into(), "b".into()], ..Said::default() };

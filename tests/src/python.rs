@@ -28,12 +28,25 @@ const NOTEBOOK: Set = Set {
         "scikit-learn",
         "pyyaml",
         "lightgbm",
+        "fairlearn",
         "mlflow",
         "nbclient",
         "ipykernel",
         "maturin>=1.9,<2",
     ],
-    modules: &["pyarrow", "pandas", "polars", "sklearn", "yaml", "lightgbm", "mlflow", "nbclient", "ipykernel", "maturin"],
+    modules: &[
+        "pyarrow",
+        "pandas",
+        "polars",
+        "sklearn",
+        "yaml",
+        "lightgbm",
+        "fairlearn",
+        "mlflow",
+        "nbclient",
+        "ipykernel",
+        "maturin",
+    ],
 };
 
 /// The interpreter with other judges: `SHEAF_PYTHON`, or one of the tests' own.

@@ -133,7 +133,9 @@ fn what_a_model_does_not_have_is_said_before_anything_runs() {
         assert!(parts.iter().all(|part| outcome.stderr.contains(part)), "{parts:?}: {}", outcome.stderr);
     };
     let linear = "{algorithm: logistic_regression}\nfeatures: [{one_hot: city}, {impute: [age]}, {drop: flag}]";
-    refused(linear, "predict: {to: out/, explain: true}\n", &["job.yaml:", "models of trees", "sheaf models show"]);
+    refused(linear, "predict: {to: out/, leaves: true}\n", &["job.yaml:", "models of trees"]);
+    let network = linear.replace("logistic_regression", "mlp, task: binary");
+    refused(&network, "predict: {to: out/, explain: true}\n", &["job.yaml:", "and linear ones", "evaluate: {explain: true}"]);
     let forest = "{algorithm: random_forest, task: binary, trees: 3}";
     refused(forest, "predict: {to: out/, staged: true}\n", &["job.yaml:", "has no stages"]);
     refused(BOOSTED, "predict: {to: out/, explain: 0}\n", &["a whole number from 1 to 2000"]);

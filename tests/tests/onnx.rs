@@ -10,6 +10,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use sheaf_dataflow::pipeline::Pipeline;
+use sheaf_learn::decision::{calibration::Calibration, decided};
 use sheaf_learn::model::{Model, Task};
 use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
@@ -124,10 +125,10 @@ impl Cases {
         let bytes = onnx::export(artifact).unwrap();
         assert_eq!(onnx::export(artifact).unwrap(), bytes, "{name}: the bytes are a function of the model");
         std::fs::write(folder.join("model.onnx"), bytes).unwrap();
-        let double = match &artifact.model {
+        let double = match artifact.model.bare() {
             Model::Linear(_) | Model::Softmax(_) | Model::Network(_) => true,
             Model::Trees(model) => model.trees.iter().flat_map(|tree| &tree.threshold).any(|&t| !is_narrow(t)),
-            Model::Isolation(_) | Model::Clusters(_) => false,
+            Model::Isolation(_) | Model::Clusters(_) | Model::Decided(_) => false,
         };
         let bytes_of = |x: f64| if double { x.to_le_bytes().to_vec() } else { narrow(x).to_le_bytes().to_vec() };
         let bytes: Vec<u8> = (0..shard.rows).flat_map(|row| features(shard, row)).flat_map(bytes_of).collect();
@@ -377,4 +378,28 @@ fn what_cannot_be_exported_is_refused() {
     let model = sheaf_learn::model::LinearModel { task: Task::Regression, intercept: 0.0, coefficients: vec![1.0, 2.0] };
     let error = onnx::export(&artifact(&schema, Model::Linear(model), false)).unwrap_err().to_string();
     assert!(error.contains("feature `words` is hashed") && error.contains("one_hot"), "{error}");
+}
+
+#[test]
+fn calibration_and_threshold_go_along() {
+    let (schema, shard) = (schema(), shard(|score, noise| f64::from(u8::from(score + noise > 1.2))));
+    let trees = fit("gradient_boosting", json!({"objective": "binary", "trees": 20}), &schema, &shard);
+    let steps = Calibration::Isotonic(vec![(0.2, 0.05), (0.3, 0.05), (0.5, 0.4), (0.8, 0.9)]);
+    let models = [("isotonic", steps), ("platt", Calibration::Platt { slope: 1.7, intercept: -0.4 })];
+    let models = models.map(|(name, calibration)| (name, decided(&trees, Some(calibration), 0.2)));
+    let mut cases = Cases::new();
+    models.iter().for_each(|(name, model)| cases.add(name, &artifact(&schema, model.clone(), false), &shard));
+    let results = cases.run();
+    for (name, model) in models {
+        let expected = model.predict(&schema, &shard, 0..ROWS);
+        close(
+            name,
+            &numbers(&results[name], "probabilities"),
+            &expected.iter().flat_map(|p| [1.0 - p, *p]).collect::<Vec<_>>(),
+            1e-5,
+            0.1,
+        );
+        let labels: Value = expected.iter().map(|p| if *p >= 0.2 { "yes" } else { "no" }).collect();
+        assert_eq!(results[name]["outputs"]["label"], labels, "{name}");
+    }
 }

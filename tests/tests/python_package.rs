@@ -37,3 +37,13 @@ fn runs_in_mlflow() {
 fn estimators_among_those_of_scikit_learn() {
     passes("test_estimators");
 }
+
+#[test]
+fn searches_beside_scikit_learn() {
+    passes("test_tuning");
+}
+
+#[test]
+fn decisions_slices_and_intervals_beside_scikit_learn_fairlearn_and_scipy() {
+    passes("test_evaluation");
+}

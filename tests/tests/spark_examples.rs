@@ -179,3 +179,53 @@ predict: {tables: {t: new.csv}, to: scored/}
     let near = column(&found, "probability").iter().zip(expected).all(|(a, b): (&f64, f64)| (a - b).abs() < 1e-5);
     assert!(near, "{found:?}");
 }
+
+/// The result of a search over a table (ml-tuning.html), which scores the table `new`.
+fn searched(sheaf: &Sheaf, sections: &str) -> Value {
+    let head = "version: 1\nname: guide\ntables: {t: t.csv}\ncolumns: {target: label, key: id}\npredict: {tables: {t: new.csv}, to: out/}";
+    sheaf.write("job.yaml", &format!("{head}\n{sections}"));
+    sheaf.run_job("job.yaml", "store", &[]).json()
+}
+
+fn predicted(sheaf: &Sheaf) -> Vec<f64> {
+    let shown = sheaf
+        .run(&["sql", "SELECT prediction FROM t ORDER BY id", "--table", "t=out", "--workers", "1", "-o", "json"])
+        .succeeded();
+    column(&shown.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect::<Vec<_>>(), "prediction")
+}
+
+/// The guide's grid, over texts in which one word tells the class as in its own.
+#[test]
+fn cross_validator() {
+    let sheaf = sheaf();
+    let row = |id: usize| format!("{id},{} w{} v{},{}\n", ["hadoop", "spark", "pig", "spark"][id % 4], id % 3, id % 5, id % 2);
+    sheaf.write("t.csv", &format!("id,text,label\n{}", (0..12).map(row).collect::<String>()));
+    sheaf.write("new.csv", "id,text\n0,spark i j k\n1,mapreduce spark\n2,apache hadoop\n");
+    let sections =
+        "split: {by: stratified}\nfeatures: [{hash_words: text}]\ntrain: {algorithm: logistic_regression, max_iterations: 10}
+tune: {folds: 2, metric: auc, space: {features.hash_words.numFeatures: [10, 100, 1000], train.l2: [0.1, 0.01]}}";
+    assert_eq!(searched(&sheaf, sections)["tune"]["trials"].as_array().unwrap().len(), 6);
+    assert_eq!(predicted(&sheaf), [1.0, 1.0, 0.0]);
+}
+
+/// Twelve settings by validation rows, and penalties that are drawn. The rows lie on a line, so the least penalty must win.
+#[test]
+fn train_validation_split_and_random_hyperparameters() {
+    let sheaf = sheaf();
+    sheaf.write(
+        "t.csv",
+        &format!("id,x,label\n{}", (0..200).map(|id| format!("{id},{},{}\n", id % 17, 5 + 2 * (id % 17))).collect::<String>()),
+    );
+    sheaf.write("new.csv", "id,x\n0,8\n");
+    let grid = "split: {test: 0.1, validation: 0.18}\ntrain: {algorithm: linear_regression, max_iterations: 10}
+tune: {space: {train.l2: [0.1, 0.01], train.fitIntercept: [false, true], train.l1: [0, 0.05, 0.1]}}";
+    let trials = searched(&sheaf, grid)["tune"]["trials"].take();
+    let best = json!({"train.l2": 0.01, "train.fit_intercept": true, "train.l1": 0});
+    assert_eq!((trials.as_array().unwrap().len(), &trials[0]["settings"]), (12, &best));
+    let drawn =
+        "train: {algorithm: linear_regression}\ntune: {search: random, trials: 5, folds: 3, space: {train.l2: {log: [0.01, 1]}}}";
+    let trials = searched(&sheaf, drawn)["tune"]["trials"].take();
+    let penalties: Vec<f64> =
+        trials.as_array().unwrap().iter().map(|trial| trial["settings"]["train.l2"].as_f64().unwrap()).collect();
+    assert!(penalties.len() == 5 && penalties.is_sorted() && (predicted(&sheaf)[0] - 21.0).abs() < 0.2, "{penalties:?}");
+}

@@ -25,7 +25,9 @@ fn wheel(root: &Path, into: &Path) -> PathBuf {
     build.current_dir(root.join("python"));
     // What cargo tells a test of its package would make build scripts run again (`ring` looks at it), and all after them.
     let told = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("CARGO_"));
-    told.filter(|name| name != "CARGO_HOME").for_each(|name| drop(build.env_remove(name)));
+    for name in told.filter(|name| name != "CARGO_HOME") {
+        build.env_remove(name);
+    }
     build.env("CARGO_TARGET_DIR", profile.parent().unwrap());
     run(&mut build);
     std::fs::read_dir(into).unwrap().next().unwrap().unwrap().path()

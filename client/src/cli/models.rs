@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{Format, StoreArgs, pair};
+use super::{EmbeddedArgs, Format, RootArgs, StoreArgs, pair};
 
 /// `sheaf models`.
 #[derive(Debug, Subcommand)]
@@ -25,11 +25,54 @@ pub enum ModelsCommand {
         after_help = "XGBoost: save_model(\"churn.json\"). LightGBM: save_model(\"churn.txt\"), of an estimator booster_.save_model. scikit-learn: skl2onnx.\n\nExamples:\n  sheaf models import churn.json --target churned --classes no,yes\n  sheaf models import old.onnx --name churn --columns age,income,visits\n  sheaf predict churn@latest --input customers.parquet --to scores"
     )]
     Import(ImportArgs),
-    /// Measures models over the same rows, and shows where they differ
+    /// Measures models over the same rows, says whether one is better, and shows where they differ
     #[command(
         after_help = "Each model prepares its rows by its own SQL; a model that was imported takes those of the first one that has some. Rows are matched by their key where the SQL differs.\n\nExamples:\n  sheaf models compare churn@production churn@latest --table customers=june.parquet\n  sheaf models compare old new --input rows.parquet --target churned"
     )]
     Compare(CompareArgs),
+    /// Trains a model again from its record, and says whether it is the same bit for bit
+    #[command(
+        after_help = "Nothing is published, written or scored. The exit code is 8 if the model is another one.\n\nExamples:\n  sheaf models reproduce card-fraud@3 --workers 5\n  sheaf models reproduce card-fraud@3 --table transactions=archive/2026-10/"
+    )]
+    Reproduce(ReproduceArgs),
+    /// Trains any trial of a search as its winner was trained, and publishes it
+    #[command(
+        after_help = "The limits of the job hold for it, too. `sheaf models show` lists the trials.\n\nExample:\n  sheaf models publish card-fraud@3 --trial 7 --alias small"
+    )]
+    Publish(PublishArgs),
+}
+
+/// `sheaf models reproduce`.
+#[derive(Debug, Args)]
+pub struct ReproduceArgs {
+    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id
+    pub model: String,
+    /// Where a table lies now; tables below the current folder need not be named
+    #[arg(long, value_name = "NAME=PATH", value_parser = pair)]
+    pub table: Vec<(String, String)>,
+    /// What may be read.
+    #[command(flatten)]
+    pub roots: RootArgs,
+    /// The cluster.
+    #[command(flatten)]
+    pub embedded: EmbeddedArgs,
+}
+
+/// `sheaf models publish`.
+#[derive(Debug, Args)]
+pub struct PublishArgs {
+    /// Number of the trial, as the leaderboard has it
+    #[arg(long, value_name = "N")]
+    pub trial: u64,
+    /// Name in the registry; without it the one that the job publishes under
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Alias that is to point to the new version; that of the job stays where it is
+    #[arg(long)]
+    pub alias: Option<String>,
+    /// The model of the search.
+    #[command(flatten)]
+    pub again: ReproduceArgs,
 }
 
 /// `sheaf models import`.
@@ -81,6 +124,9 @@ pub struct CompareArgs {
     /// Prepared columns that say which row is which, beside the key
     #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
     pub keep: Vec<String>,
+    /// Replicates of the bootstrap that says whether one is better; 0 leaves it out
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(..=10_000))]
+    pub replicates: u32,
     /// Rows to show where the models differ most
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub rows: usize,

@@ -13,10 +13,12 @@ use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
-use sheaf_dataflow::view::View;
-use sheaf_job::Job;
-use sheaf_learn::metrics::MetricsOutput;
-use sheaf_learn::model::{Task, likeliest};
+use sheaf_dataflow::view::{Beside, View};
+use sheaf_job::{Confidence, Job, Roles};
+use sheaf_learn::metrics::assess::{self, Assessed, Assessment};
+use sheaf_learn::metrics::intervals::Difference;
+use sheaf_learn::metrics::{Metric, usual};
+use sheaf_learn::model::{Model, Task, likeliest};
 use sheaf_learn::program::{self, ProgramSpec};
 use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema, Segment};
 use sheaf_records::artifact::Artifact;
@@ -42,6 +44,7 @@ struct Side {
 }
 
 /// What a model says of all rows.
+#[derive(Default)]
 struct Scored {
     /// Row after row, so many each.
     scores: Vec<f64>,
@@ -50,7 +53,13 @@ struct Scored {
     names: Vec<Vec<String>>,
     /// What came true, if the rows have it.
     target: Vec<f64>,
-    metrics: Option<MetricsOutput>,
+    /// What each row draws by.
+    lots: Vec<f64>,
+    /// The threshold of the model.
+    cut: f64,
+    /// Whether rows have neither weights nor groups.
+    is_plain: bool,
+    metrics: Option<Assessed>,
 }
 
 /// Rows that were prepared once for all models with the same SQL and tables.
@@ -120,8 +129,10 @@ fn given(args: &CompareArgs, all: &[Record], record: &Record) -> Result<(Job, Ve
     let table: Vec<(String, String)> = args.table.iter().filter(|(name, _)| !is_others(name)).cloned().collect();
     let (job, roots) = Given { table: &table, input: args.input.as_deref(), set: &args.set }.job(record)?;
     // Rankings are measured by query.
-    let columns = sheaf_job::Roles { query: record.job.columns.query.clone(), ..job.columns.clone() };
-    Ok((Job { columns, ..job }, roots))
+    let columns =
+        Roles { query: record.job.columns.query.clone(), categorical: Vec::new(), ignore: Vec::new(), ..job.columns.clone() };
+    // Jobs that differ in what makes no other rows share them.
+    Ok((Job { columns, name: "compare".to_owned(), seed: 0, ..job }, roots))
 }
 
 async fn rows(mut job: Job, stores: &Stores, scratch: &std::path::Path) -> Result<Rows, Failure> {
@@ -164,12 +175,15 @@ async fn score(
         return Err(Failure::usage(format!("the rows have no column `{missing}`, which is to be the target")));
     }
     let role = |name: &Option<String>| name.clone().filter(|name| has(name));
-    let view = View {
+    let mut view = View {
         target: column.filter(|column| has(column)).and_then(|column| target(side, leader, &column)),
         weight: role(&rows.job.columns.weight),
         query: role(&rows.job.columns.query),
         ..View::scoring(pipeline)
     };
+    let together = view.query.clone().or(role(&rows.job.columns.group));
+    let is_plain = together.is_none() && view.weight.is_none();
+    view.add(Beside::Lot(together));
     let names: Vec<String> = rows.job.columns.key.iter().chain(&args.keep).filter(|name| has(name)).cloned().collect();
     let mut inputs = view.inputs();
     inputs.extend(names.iter().cloned());
@@ -177,9 +191,9 @@ async fn score(
     inputs.dedup();
     let reader = Reader::open(Arc::new(rows.dataset.clone()), stores.clone(), Some(inputs)).await?;
     let compiled = view.compile(reader.schema(), &stores.session(rows.now_ns)).map_err(Fault::from)?;
-    let features = Schema { classes: pipeline.schema.classes.clone(), ..compiled.schema().clone() };
-    let (opened, outputs) = (side.artifact.model.open(&features), side.artifact.model.outputs(&features));
-    let mut out = Scored { scores: Vec::new(), outputs, names: vec![Vec::new(); names.len()], target: Vec::new(), metrics: None };
+    let model = &side.artifact.model;
+    let (opened, outputs) = (model.open(&pipeline.schema), model.outputs(&pipeline.schema));
+    let mut out = Scored { outputs, names: vec![Vec::new(); names.len()], cut: model.cut(), is_plain, ..Scored::default() };
     let mut shards = Vec::new();
     let mut stream = std::pin::pin!(reader.shards(0..rows.dataset.shards()));
     while let Some(shard) = stream.next().await {
@@ -191,28 +205,31 @@ async fn score(
             let formatter = ArrayFormatter::try_new(array, &format).map_err(written)?;
             texts.extend((0..array.len()).map(|row| formatter.value(row).to_string()));
         }
-        let encoded: EncodedShard = compiled.encode(&shard).map_err(Fault::from)?;
+        let mut encoded: EncodedShard = compiled.encode(&shard).map_err(Fault::from)?;
+        let lots = encoded.columns.pop();
+        out.lots.extend((0..encoded.rows).filter_map(|row| lots.as_ref()?.number(row)));
         let scores = opened.predict(&encoded, 0..encoded.rows);
         out.target.extend(encoded.target.iter().flat_map(|target| target.iter().copied()));
         let of = |output: usize| Column::F64(scores.iter().skip(output).step_by(outputs).copied().collect());
         // The roles stay, scores take the place of the features.
-        shards.push(EncodedShard { columns: (0..outputs).map(of).collect(), ..encoded });
+        shards.push(EncodedShard { columns: (0..outputs).map(of).chain(lots).collect(), ..encoded });
         out.scores.extend(scores);
     }
     let is_known = view.target.is_some() && side.artifact.model.task() != Task::Cluster;
-    out.metrics = if is_known { Some(measured(side.artifact.model.task(), features.classes, outputs, &shards)?) } else { None };
+    let replicates = if args.models.len() > 1 { args.replicates } else { 0 };
+    out.metrics = if is_known { Some(measured(model, outputs, replicates, &shards)?) } else { None };
     Ok(out)
 }
 
-/// The usual metrics of scores that stand in columns.
-fn measured(task: Task, classes: Vec<String>, outputs: usize, shards: &[EncodedShard]) -> Result<MetricsOutput, Failure> {
-    let names: Vec<String> = (0..outputs).map(|output| format!("score_{output}")).collect();
-    let feature = |name: &String| Feature { name: name.clone(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
-    let scores = if outputs == 1 { json!(names[0]) } else { json!(names) };
+/// The usual metrics of scores that stand in columns, with the lots of their rows behind them; and replicates of these.
+fn measured(model: &Model, outputs: usize, replicates: u32, shards: &[EncodedShard]) -> Result<Assessed, Failure> {
+    let names = usual(model.task()).into_iter().map(str::to_owned).collect();
+    let asked = Assessment::of(model.task(), Vec::new(), outputs, Segment::Train, names);
+    let feature = |at: usize| Feature { name: at.to_string(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let spec = ProgramSpec {
-        name: "metrics".to_owned(),
-        params: json!({"task": task, "scores": scores}),
-        schema: Schema { features: names.iter().map(feature).collect(), classes },
+        name: assess::NAME.to_owned(),
+        params: json!(Assessment { cut: model.cut(), lots: Some(outputs), replicates, ..asked }),
+        schema: Schema { features: (0..=outputs).map(feature).collect(), classes: Vec::new() },
     };
     let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("measure the predictions: {e}"));
     let program = spec.build().map_err(|e| failed(&e))?;
@@ -220,15 +237,45 @@ fn measured(task: Task, classes: Vec<String>, outputs: usize, shards: &[EncodedS
     serde_json::from_value(value).map_err(|e| failed(&e))
 }
 
+/// Whether another model is better than the first, by metric; nothing unless both have the same rows, which draw alike.
+fn tests(task: Task, first: &Scored, other: &Scored, places: &[Option<usize>]) -> Option<Map<String, Value>> {
+    let (own, theirs) = (first.metrics.as_ref()?, other.metrics.as_ref()?);
+    let places: Vec<usize> = places.iter().copied().collect::<Option<_>>()?;
+    let is_same =
+        |(row, place): (usize, &usize)| (first.lots[row], first.target[row]) == (other.lots[*place], other.target[*place]);
+    if places.len() != other.lots.len() || !places.iter().enumerate().all(is_same) {
+        return None;
+    }
+    let level = Confidence::default().level;
+    let of = |name: &String| {
+        let found = if name == "auc" && first.is_plain && other.is_plain {
+            let second: Vec<f64> = places.iter().map(|place| other.scores[*place]).collect();
+            Difference::delong(
+                &first.scores,
+                &second,
+                &first.target.iter().map(|class| *class == 1.0).collect::<Vec<_>>(),
+                level,
+            )?
+        } else {
+            let difference = theirs.models[0].value(name)? - own.models[0].value(name)?;
+            Difference::paired(difference, &own.replicates_of(name), &theirs.replicates_of(name), level)?
+        };
+        let mut told = json!(found);
+        told["verdict"] = json!(found.verdict(Metric::parse(task, name).ok()?.higher_is_better));
+        Some((name.clone(), told))
+    };
+    Some(own.models[0].metrics.keys().filter_map(of).collect())
+}
+
 /// How two predictions of a row differ: by the most of their numbers, and whether the likelier class is another one.
-fn apart(task: Task, a: &[f64], b: &[f64]) -> (f64, bool) {
+fn apart(task: Task, a: &[f64], b: &[f64], cuts: [f64; 2]) -> (f64, bool) {
     let most = a.iter().zip(b).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
-    let class = |scores: &[f64]| match task {
-        Task::Binary => usize::from(scores[0] >= sheaf_dataflow::score::THRESHOLD),
+    let class = |scores: &[f64], cut: f64| match task {
+        Task::Binary => usize::from(scores[0] >= cut),
         Task::Multiclass => likeliest(scores),
         _ => 0,
     };
-    (most, class(a) != class(b))
+    (most, class(a, cuts[0]) != class(b, cuts[1]))
 }
 
 /// For each row of the first model its row of another one: the same, or that of the same key.
@@ -248,17 +295,16 @@ fn matched(first: &Scored, other: &Scored, same_rows: bool, keys: usize) -> Resu
 fn result(args: &CompareArgs, sides: &[Side], all: &[Scored]) -> Result<Value, Failure> {
     let first = &all[0];
     let task = sides[0].artifact.model.task();
-    let train = Segment::Train.name();
     let model = |(side, scored): (&Side, &Scored)| {
-        let metrics = scored.metrics.as_ref().and_then(|metrics| metrics.segments.get(train));
-        let undefined = scored.metrics.as_ref().and_then(|metrics| metrics.undefined.get(train));
+        let metrics = scored.metrics.as_ref().map(|found| &found.models[0].metrics);
+        let undefined = scored.metrics.as_ref().map(|found| &found.models[0].undefined);
         json!({
             "reference": side.reference, "name": side.record.name, "version": side.record.version, "sha256": side.record.sha256,
             "rows": scored.scores.len() / scored.outputs, "metrics": metrics, "undefined": undefined,
         })
     };
     let models: Vec<Value> = sides.iter().zip(all).map(model).collect();
-    let keys = sides[0].record.job.columns.key.len();
+    let keys = names_of(args, sides).len() - args.keep.len();
     let mut differences = Vec::new();
     for (side, other) in sides.iter().zip(all).skip(1) {
         let failed = |why: String| {
@@ -293,7 +339,7 @@ fn difference(
     let (mut sum, mut largest, mut classes, mut found) = (0.0, 0.0_f64, 0_u64, Vec::new());
     for (row, place) in places.iter().enumerate() {
         let Some(place) = place else { continue };
-        let (distance, is_other) = apart(task, &of(first, row), &of(other, *place));
+        let (distance, is_other) = apart(task, &of(first, row), &of(other, *place), [first.cut, other.cut]);
         if distance.is_nan() {
             continue;
         }
@@ -306,15 +352,16 @@ fn difference(
     found.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
     let shown = found.iter().take(args.rows).filter(|(distance, ..)| *distance > 0.0).map(|(distance, row, place)| {
         let own = names.iter().zip(&first.names).map(|(name, texts)| (name.clone(), json!(texts[*row])));
-        let mut out: Map<String, Value> = own.collect();
+        let out: Map<String, Value> = own.collect();
         json!({
-            "row": row, "columns": std::mem::take(&mut out), "target": first.target.get(*row),
+            "row": row, "columns": out, "target": first.target.get(*row),
             "predictions": [of(first, *row), of(other, *place)], "difference": distance,
         })
     });
     json!({
         "model": reference, "rows": rows, "mean": if rows > 0 { sum / rows as f64 } else { 0.0 }, "largest": largest,
         "other_class": matches!(task, Task::Binary | Task::Multiclass).then_some(classes),
+        "tests": tests(task, first, other, places),
         "furthest": shown.collect::<Vec<_>>(),
     })
 }

@@ -1,5 +1,6 @@
 //! Commands: a file each. Each gives an exit code or a failure; only this file prints failures.
 
+mod again;
 mod answer;
 mod cluster;
 mod compare;
@@ -100,6 +101,8 @@ fn execute(command: Command) -> Result<Exit, Failure> {
         Command::Models(ModelsCommand::Export(args)) => wait(models::export(args)),
         Command::Models(ModelsCommand::Import(args)) => wait(import::import(args)),
         Command::Models(ModelsCommand::Compare(args)) => wait(compare::compare(args)),
+        Command::Models(ModelsCommand::Reproduce(args)) => wait(again::reproduce(args)),
+        Command::Models(ModelsCommand::Publish(args)) => wait(again::publish(args)),
         Command::Demo(args) => wait(demo::demo(args)),
     }
 }

@@ -40,14 +40,7 @@ impl Given<'_> {
             job.prepare = None;
             job.tables = vec![Table { rules: record.rules(), ..Table::at("prepared", path) }];
         }
-        for (name, path) in setup::absolute_tables(self.table)? {
-            roots.extend(root_of(&path));
-            let known: Vec<String> = job.tables.iter().map(|t| t.name.clone()).collect();
-            let table = job.tables.iter_mut().find(|t| t.name == name);
-            let table = table
-                .ok_or_else(|| Failure::usage(format!("the model has no table `{name}`; its tables are {}", known.join(", "))))?;
-            *table = table.replaced_by(&Table::at(name, path));
-        }
+        roots.extend(replace_tables(&mut job, self.table)?);
         if self.input.is_none() && self.table.is_empty() {
             return Err(Failure::usage(format!(
                 "say what to score: --table NAME=PATH (the model's tables are {}) or --input PATH for rows that are prepared already",
@@ -63,6 +56,20 @@ impl Given<'_> {
         }
         Ok((job, roots))
     }
+}
+
+/// Gives tables of a job other files; and the roots that these allow.
+pub fn replace_tables(job: &mut Job, tables: &[(String, String)]) -> Result<Vec<PathBuf>, Failure> {
+    let mut roots = Vec::new();
+    for (name, path) in setup::absolute_tables(tables)? {
+        roots.extend(root_of(&path));
+        let known: Vec<String> = job.tables.iter().map(|t| t.name.clone()).collect();
+        let table = job.tables.iter_mut().find(|t| t.name == name);
+        let table = table
+            .ok_or_else(|| Failure::usage(format!("the model has no table `{name}`; its tables are {}", known.join(", "))))?;
+        *table = table.replaced_by(&Table::at(name, path));
+    }
+    Ok(roots)
 }
 
 fn retyped(old: &Param, text: &str) -> Result<Param, String> {

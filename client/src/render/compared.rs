@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::tables::{self, Align};
 use super::value::{count, entries, list, number, text};
-use super::{Look, format};
+use super::{Look, findings, format};
 
 /// The result of `sheaf models compare`: metrics side by side, then the rows where the models are furthest apart. Ends with a
 /// line break.
@@ -12,7 +12,15 @@ pub fn compared(result: &Value, look: &Look) -> String {
     let models = list(result, "models");
     let mut parts = vec![metrics(models, look)];
     let first = models.first().and_then(|model| text(model, "reference")).unwrap_or_default();
-    parts.extend(list(result, "differences").iter().map(|difference| apart(first, difference, look)));
+    for difference in list(result, "differences") {
+        let title = format!(
+            "is {} better than {first}? its metrics less theirs, with 95 % intervals",
+            text(difference, "model").unwrap_or_default()
+        );
+        let tests = Some(entries(difference, "tests")).filter(|tests| !tests.is_empty());
+        parts.extend(tests.map(|tests| findings::differences(title, tests).text(look)));
+        parts.push(apart(first, difference, look));
+    }
     parts.join("\n")
 }
 

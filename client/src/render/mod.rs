@@ -4,6 +4,7 @@
 mod checks;
 mod classes;
 pub mod compared;
+pub mod findings;
 pub mod format;
 pub mod jobs;
 pub mod models;

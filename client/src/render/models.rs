@@ -46,6 +46,7 @@ pub fn model_card(manifest: &Value, look: &Look) -> String {
     let (measures, confusion) = (classes::measures(manifest, look), classes::confusion(manifest, look));
     let sections = [
         Some(title),
+        super::findings::leaderboard(&manifest["result"]).map(|sheet| sheet.text(look)),
         metrics,
         measures,
         confusion,
@@ -66,6 +67,7 @@ fn facts(manifest: &Value, look: &Look) -> String {
     let params = manifest.get("parameters").filter(|p| p.is_object()).map(exact).filter(|p| !p.is_empty());
     facts.push(("params".to_owned(), params.unwrap_or_else(|| "all defaults".to_owned())));
     facts.extend(classes::names(manifest).map(|names| ("classes".to_owned(), names)));
+    facts.extend(super::findings::decision(&manifest["result"]));
     let aliases: Vec<String> = list(manifest, "aliases").iter().map(shown).collect();
     if !aliases.is_empty() {
         facts.push(("aliases".to_owned(), aliases.join(", ")));

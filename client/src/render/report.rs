@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::tables::{self, Align};
 use super::value::{count, entries, list, number, shown, text};
-use super::{Look, Mark, checks, classes, format, plot, wrap};
+use super::{Look, Mark, checks, classes, findings, format, plot, wrap};
 use crate::cli::DEFAULT_STORE;
 
 /// Segments in the order in which they are shown; others follow by name.
@@ -22,10 +22,12 @@ const SEGMENTS: [&str; 3] = ["train", "validation", "test"];
 pub fn job_result(result: &Value, look: &Look) -> String {
     let sections = [
         headline(result, look),
+        findings::leaderboard(result).map(|sheet| sheet.text(look)),
         metrics(result, look),
         folds(result, look),
         classes::measures(result, look),
         classes::confusion(result, look),
+        findings::closer(result, look),
         limits(result, look),
         checks::checks(result, look),
         training(result, look),
@@ -143,12 +145,17 @@ fn limits(result: &Value, look: &Look) -> Option<String> {
     let line = |limit: &Value| {
         let passed = limit.get("passed").and_then(Value::as_bool).unwrap_or(false);
         let name = text(limit, "name").unwrap_or("?");
-        let bound = |key: &str, sign: &str| number(limit, key).map(|n| format!("{sign} {n}"));
+        let bound = |key: &str, sign: &str| match text(limit, "model") {
+            Some(model) => number(limit, key).map(|n| format!("{sign} {} ({model})", format::number(n))),
+            None => number(limit, key).map(|n| format!("{sign} {n}")),
+        };
         let (least, most) = if look.plain { (">=", "<=") } else { ("≥", "≤") };
         let bounds: Vec<String> = [bound("min", least), bound("max", most)].into_iter().flatten().collect();
         let value = number(limit, "value").map_or_else(|| "undefined".to_owned(), format::number);
         let mark = look.mark(if passed { Mark::Good } else { Mark::Bad });
-        format!("  {mark} {name} is {value}, limit {}\n", bounds.join(" and "))
+        let wanted =
+            if bounds.is_empty() { "nothing to compare with".to_owned() } else { format!("limit {}", bounds.join(" and ")) };
+        format!("  {mark} {name} is {value}, {wanted}\n")
     };
     section(look, "limits", list(result, "limits").iter().map(line).collect())
 }

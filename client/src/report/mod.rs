@@ -2,6 +2,7 @@
 //! elsewhere, and prints.
 
 mod charts;
+mod findings;
 mod quality;
 
 use serde_json::Value;
@@ -19,9 +20,14 @@ pub fn page(result: &Value) -> String {
         head(result),
         measures(result),
         section("Checks of the data", checks(result)),
+        section("The search", findings::search(result)),
+        section("How it decides", findings::decision(result)),
+        section("How certain that is", findings::certainty(result)),
         section("How good it is", quality::charts(result)),
         section("What is taken for what", quality::confusion(result)),
+        section("For whom it works", findings::groups(result)),
         section("What counts most", features(result)),
+        section("What features mean to it", findings::explanation(result)),
         section("Training", training(result)),
         section("Where time went", time(result)),
         section("What deserves a look", warnings(result)),
@@ -104,7 +110,7 @@ fn head(result: &Value) -> Option<String> {
 /// The measures of the last segment as large numbers, all of them in a table, and the limits.
 fn measures(result: &Value) -> Option<String> {
     let metrics = entries(result, "metrics");
-    let order = ["train", "validation", "test"];
+    let order = ["train", "validation", "folds", "test"];
     let mut segments: Vec<(&str, &Value)> = metrics;
     segments.sort_by_key(|(name, _)| order.iter().position(|known| known == name).unwrap_or(order.len()));
     let (last, best) = segments.last()?;

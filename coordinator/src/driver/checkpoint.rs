@@ -131,7 +131,7 @@ fn decode(bytes: &[u8]) -> Result<Resume, String> {
     Ok(Resume { step: head.step, state: Some(state.to_vec()), reports: head.reports })
 }
 
-fn folder(context: &Context, job: &JobId) -> String {
+pub(super) fn folder(context: &Context, job: &JobId) -> String {
     join(&context.base, &format!("jobs/{job}/checkpoints"))
 }
 

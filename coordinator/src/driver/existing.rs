@@ -8,9 +8,9 @@ use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::Fault;
 use sheaf_records::order::Existing;
 
+use super::measuring::Rows;
 use super::run::{self, Report};
-use super::{Driver, Finish, checks, phases, predict, stages};
-use crate::validate::task_of_model;
+use super::{Driver, Finish, checks, limits, phases, predict, stages};
 
 /// Takes the job through its phases.
 pub async fn run(driver: &mut Driver, existing: &Existing) -> Result<Finish, Fault> {
@@ -30,9 +30,10 @@ pub async fn run(driver: &mut Driver, existing: &Existing) -> Result<Finish, Fau
     stages::features(driver, job, &artifact.pipeline, &planned, &dataset, &mut report).await?;
     if existing.evaluates() {
         let view = evaluated(job, &artifact, true);
-        run::evaluate(driver, job, task_of_model(&artifact), view, &artifact, &dataset, &mut report).await?;
+        let rows = Rows::new(job, artifact.model.task(), &planned, &dataset)?;
+        run::evaluate(driver, job, &rows, &view, &artifact, &mut report).await?;
     }
-    let broken = run::judge_limits(job, &mut report);
+    let broken = limits::judge(job, &mut report);
     let state = if broken.is_some() { "failed" } else { "succeeded" };
     let mut result = report.result(driver, job, state);
     if let (Some(section), None) = (&job.predict, &broken) {

@@ -4,17 +4,25 @@
 pub mod account;
 pub mod checkpoint;
 mod checks;
+mod decide;
 mod ending;
 mod existing;
+mod explain;
 mod folder;
 mod folds;
+mod held_out;
 mod journal;
+mod lane;
+mod limits;
+mod measuring;
 mod phases;
 mod predict;
 mod profile;
 mod run;
+mod scrutiny;
 mod split;
 mod stages;
+mod tune;
 
 pub use ending::sweep;
 pub use existing::evaluated;

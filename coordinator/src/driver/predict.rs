@@ -67,7 +67,14 @@ async fn score(driver: &mut Driver, order: &Predict) -> Result<(Dataset, Written
 pub fn rows(artifact: Artifact, order: &Predict) -> Rows {
     let (key, keep) = (order.job.columns.key.clone(), order.keep.clone());
     let details = order.details.clone();
-    Rows::Scores(Box::new(Scorer { pipeline: artifact.pipeline, model: artifact.model, key, keep, details }))
+    Rows::Scores(Box::new(Scorer {
+        pipeline: artifact.pipeline,
+        model: artifact.model,
+        key,
+        keep,
+        details,
+        expected: artifact.expected,
+    }))
 }
 
 /// The finished phases with their seconds, as results tell them.

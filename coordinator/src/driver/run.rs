@@ -10,10 +10,10 @@ use sheaf_dataflow::pipeline::{FitRequest, Fitting, Pipeline, profile_warnings};
 use sheaf_dataflow::plan::Planned;
 use sheaf_dataflow::reading;
 use sheaf_dataflow::view::View;
-use sheaf_job::{ExportFormat, FOLDS, Job, Publish, Severity, Train};
+use sheaf_job::{ExportFormat, Job, Publish, Severity, Train};
 use sheaf_learn::algorithm::Report as StepReport;
 use sheaf_learn::algorithms::warm_start;
-use sheaf_learn::metrics::{self, MetricsOutput};
+use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::model::{Fitted, Task};
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry;
@@ -28,9 +28,11 @@ use sheaf_records::order::ModelId;
 use sheaf_records::registry::{Export, Record};
 
 use super::folds::{self, Folds};
-use super::{Driver, Finish, account, checks, phases, predict, profile, split, stages};
+use super::measuring::{Rows, Subject};
+use super::scrutiny::{self, Scrutiny};
+use super::{Driver, Finish, account, checks, decide, explain, limits, phases, predict, profile, split, stages, tune};
 use crate::crash;
-use crate::validate::{EARLY_STOPPING, metric_names, stops_early, task_of};
+use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
 /// Takes a job through its phases.
 pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
@@ -46,7 +48,22 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     report.profile = profile::columns(driver, job, &planned, &dataset).await?;
     profile::tell_gaps(driver, job, &report.profile);
     let earlier = earlier(driver).await?;
-    let pipeline = fit(driver, job, &planned, &dataset, earlier.as_ref()).await?;
+    let mut pipeline = fit(driver, "fit features", job, (&planned, &dataset), earlier.as_ref()).await?;
+    let rows = &Rows::new(job, job.train.as_ref().map_or(Task::Regression, task_of), &planned, &dataset)?;
+    // A class that is not there need not wait for the training.
+    scrutiny::favours_positive(job, &pipeline.schema.classes)?;
+    let (searched, mut job) = (job, job.clone());
+    if let Some(tuned) = Box::pin(tune::run(driver, searched, rows, pipeline.target.as_ref())).await? {
+        job = searched.of_candidate(&tuned.winner)?;
+        job.split = job.split.map(|split| if searched.refits() { split.joined() } else { split });
+        if searched.refits() || job.features != searched.features || searched.learners().len() > 1 {
+            pipeline = fit(driver, "fit features again", &job, (&planned, &dataset), None).await?;
+        }
+        report.folds = (searched.refits() || job.folds().is_some()).then_some(tuned.folds);
+        report.parts.insert("tune", tuned.told);
+    }
+    let job = &job;
+    explain::named(job, &pipeline.schema)?;
     for warning in profile_warnings(&pipeline, &json!(report.profile.moments))? {
         driver.warn(warning);
     }
@@ -54,18 +71,23 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     let Some(train) = &job.train else {
         return Ok(Finish { result: report.result(driver, job, "succeeded"), broken: None });
     };
-    report.folds = folds::validate(driver, job, train, (&planned, &dataset), &pipeline).await?;
+    if job.tune.is_none() {
+        report.folds = folds::validate(driver, job, train, rows, &pipeline).await?;
+    }
     let params = trained_with(job, train, report.folds.as_ref());
     let trained = learn(driver, job, (train, params), &pipeline, &dataset, earlier.as_ref()).await?;
     report.training = trained.summary();
-    let artifact = Artifact::new(pipeline.for_scoring(), trained.fitted.model);
+    let mut artifact = Artifact::new(pipeline.for_scoring(), trained.fitted.model);
+    artifact.expected = trained.fitted.expected;
+    let decision = Box::pin(decide::run(driver, searched, rows, report.folds.as_ref(), &mut artifact)).await?;
+    report.parts.insert("decision", decision);
     report.sha256 = artifact.sha256()?;
-    let view = View::features(job, &artifact.pipeline);
     // What finds anomalies is measured only where there is a target all the same.
     if artifact.pipeline.target.is_some() || artifact.model.task() == Task::Cluster {
-        evaluate(driver, job, task_of(train), view, &artifact, &dataset, &mut report).await?;
+        evaluate(driver, job, rows, &View::features(job, &artifact.pipeline), &artifact, &mut report).await?;
     }
-    let broken = judge_limits(job, &mut report);
+    let broken = limits::judge(job, &mut report);
+    let written = &Job { split: written.split.clone(), ..job.clone() };
     let mut finish = publish(driver, written, (&planned, &dataset), &artifact, report, broken).await?;
     if let (Some(section), None) = (&job.predict, &finish.broken) {
         let model = model_of(driver, &artifact, &finish.result).await?;
@@ -100,12 +122,14 @@ pub struct Report {
     pub checks: Vec<CheckOutcome>,
     profile: ProfileOutput,
     training: Value,
-    metrics: Option<MetricsOutput>,
-    folds: Option<Folds>,
-    limits: Vec<Value>,
+    pub metrics: Option<MetricsOutput>,
+    /// Models that were tested on rows which the final one trains on.
+    pub folds: Option<Folds>,
+    pub scrutiny: Scrutiny,
+    pub limits: Vec<Value>,
+    /// Parts that not every result has, by their keys; null: not this one.
+    parts: BTreeMap<&'static str, Value>,
     sha256: String,
-    /// What counts most in the model: `{by, largest: [[name, number]]}`.
-    features: Value,
     /// The model: `{name, version, sha256}`.
     pub model: Value,
     /// Folders that were written.
@@ -165,9 +189,10 @@ impl Report {
         if let Some(metrics) = self.metrics.as_ref().filter(|metrics| !metrics.curves.is_empty()) {
             result["curves"] = json!(metrics.curves);
         }
-        if !self.features.is_null() {
-            result["features"] = self.features.clone();
+        for (key, part) in self.parts.iter().filter(|(_, part)| !part.is_null()) {
+            result[key] = part.clone();
         }
+        self.scrutiny.tell(job, &mut result);
         self.folds.iter().for_each(|folds| folds::tell(folds, &mut result));
         result
     }
@@ -194,12 +219,12 @@ async fn earlier(driver: &Driver) -> Result<Option<Artifact>, Fault> {
 /// Fits the features; those of an earlier model are there already.
 async fn fit(
     driver: &mut Driver,
+    phase: &str,
     job: &Job,
-    planned: &Planned,
-    dataset: &Dataset,
+    (planned, dataset): (&Planned, &Dataset),
     earlier: Option<&Artifact>,
 ) -> Result<Pipeline, Fault> {
-    if let Some(pipeline) = driver.enter("fit features", &format!("{} steps", job.features.len())).await? {
+    if let Some(pipeline) = driver.enter(phase, &format!("{} steps", job.features.len())).await? {
         return Ok(pipeline);
     }
     let fitting = match earlier {
@@ -281,7 +306,7 @@ async fn learn(
         return Ok(trained);
     }
     if let Some(earlier) = earlier {
-        params.insert(warm_start::NAME.to_owned(), json!(earlier.model));
+        params.insert(warm_start::NAME.to_owned(), json!(earlier.model.bare()));
     }
     let params = json!(params);
     let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() };
@@ -300,53 +325,35 @@ async fn learn(
 pub async fn evaluate(
     driver: &mut Driver,
     job: &Job,
-    task: Task,
-    view: View,
+    rows: &Rows<'_>,
+    view: &View,
     artifact: &Artifact,
-    dataset: &Dataset,
     report: &mut Report,
 ) -> Result<(), Fault> {
-    let names = metric_names(job, task);
-    if let Some(output) = driver.enter("evaluate", &names.join(", ")).await? {
-        report.metrics = Some(output);
-        return Ok(());
-    }
-    let mut params = json!({"model": artifact.model, "task": task, "metrics": names, "segments": job.evaluate.segments});
-    if job.train.is_some() {
-        params["draw"] = json!(profile::draw(job, dataset));
-    }
-    let program = ProgramSpec { name: "metrics".into(), params, schema: artifact.pipeline.schema.clone() };
-    let request = FitRequest { label: "evaluate".into(), view, program };
-    let (value, _) = phases::measure(driver, dataset, request, false).await?;
-    let output: MetricsOutput = serde_json::from_value(value).map_err(|e| Fault::internal(format!("read metrics: {e}")))?;
-    driver.finish(&output).await?;
-    report.metrics = Some(output);
+    let subject = Subject { view, pipeline: &artifact.pipeline, model: &artifact.model };
+    let mut metrics = measure(driver, job, rows.dataset, subject).await?;
+    report.scrutiny = Box::pin(scrutiny::run(driver, job, rows, subject, &mut metrics)).await?;
+    report.parts.insert("explanation", Box::pin(explain::run(driver, job, rows, subject, scrutiny::last(&metrics))).await?);
+    report.metrics = Some(metrics);
     Ok(())
 }
 
-/// Compares limits with metrics; gives what is broken. A metric that does not exist breaks its limit.
-pub fn judge_limits(job: &Job, report: &mut Report) -> Option<String> {
-    let (metrics, folds) = (report.metrics.as_ref(), report.folds.as_ref());
-    let mut broken = Vec::new();
-    for limit in &job.evaluate.limits {
-        let metric = metrics::canonical_name(&limit.metric);
-        let name = format!("{}.{metric}", limit.segment);
-        let value = match limit.segment.as_str() {
-            FOLDS => folds.and_then(|folds| folds.mean(metric)),
-            segment => metrics.and_then(|m| m.segments.get(segment)?.get(metric).copied().flatten()),
-        };
-        let passed = value.is_some_and(|v| limit.min.is_none_or(|min| v >= min) && limit.max.is_none_or(|max| v <= max));
-        report.limits.push(json!({"name": name, "value": value, "min": limit.min, "max": limit.max, "passed": passed}));
-        if !passed {
-            let found = value.map_or_else(|| "has no value".to_owned(), |v| format!("is {v:.6}"));
-            let wanted = [limit.min.map(|m| format!("at least {m}")), limit.max.map(|m| format!("at most {m}"))];
-            broken.push(format!(
-                "limit {name}: it {found}, it must be {}",
-                wanted.into_iter().flatten().collect::<Vec<_>>().join(" and ")
-            ));
-        }
+async fn measure(driver: &mut Driver, job: &Job, dataset: &Dataset, subject: Subject<'_>) -> Result<MetricsOutput, Fault> {
+    let task = subject.model.task();
+    let names = job.evaluate.metric_names(task);
+    if let Some(output) = driver.enter("evaluate", &names.join(", ")).await? {
+        return Ok(output);
     }
-    (!broken.is_empty()).then(|| broken.join("\n"))
+    let mut params = json!({"model": subject.model, "task": task, "metrics": names, "segments": job.evaluate.segments});
+    if job.train.is_some() {
+        params["draw"] = json!(profile::draw(job, dataset));
+    }
+    let program = ProgramSpec { name: "metrics".into(), params, schema: subject.pipeline.schema.clone() };
+    let request = FitRequest { label: "evaluate".into(), view: subject.view.clone(), program };
+    let (value, _) = phases::measure(driver, dataset, request, false).await?;
+    let output: MetricsOutput = serde_json::from_value(value).map_err(|e| Fault::internal(format!("read metrics: {e}")))?;
+    driver.finish(&output).await?;
+    Ok(output)
 }
 
 async fn publish(
@@ -368,7 +375,7 @@ async fn publish(
     let (intercept, coefficients) = artifact.model.kind().raw_coefficients(schema).unzip();
     report.model = json!({"name": null, "version": null, "sha256": report.sha256});
     let importances = artifact.model.kind().importances(schema);
-    report.features = largest(schema, importances.as_ref(), coefficients.as_ref());
+    report.parts.insert("features", largest(schema, importances.as_ref(), coefficients.as_ref()));
     let record = Record {
         name: None,
         version: None,

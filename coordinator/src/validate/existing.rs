@@ -44,10 +44,15 @@ pub async fn plan_with(
     if !errors.is_empty() {
         return Err(Fault::job(errors));
     }
+    super::evaluation::check(sources, merged, task_of(&artifact), &planned).await?;
     let scored = scored(sources, &existing, artifact.clone(), now_ns).await?;
     let mut plan = describe(merged, &planned, uses(&artifact, &planned), scored);
     if existing.evaluates() {
-        let at = plan.phases.iter().position(|phase| phase == "predict").unwrap_or(plan.phases.len());
+        let at = plan
+            .phases
+            .iter()
+            .position(|phase| ["assess", "explain", "predict"].contains(&phase.as_str()))
+            .unwrap_or(plan.phases.len());
         plan.phases.insert(at, "evaluate".to_owned());
     }
     Ok(Plan { existing: Some(existing), ..plan })
@@ -120,7 +125,7 @@ fn static_errors(job: &Job, artifact: &Artifact) -> Vec<JobError> {
 }
 
 /// The task of a model, as metrics know it.
-pub fn task_of(artifact: &Artifact) -> Task {
+fn task_of(artifact: &Artifact) -> Task {
     artifact.model.task()
 }
 

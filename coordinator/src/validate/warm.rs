@@ -30,7 +30,7 @@ pub async fn plan_with(
 ) -> Result<Plan, Fault> {
     let mut errors = static_errors(job);
     errors.extend(sections::folders(sources.stores, job).await);
-    let wanted = known.as_ref().map_or_else(|| reference.to_owned(), pinned);
+    let wanted = known.as_ref().map_or_else(|| reference.to_owned(), ModelId::pinned);
     let record = match sources.registry.resolve(&wanted).await {
         Ok(record) => record,
         Err(RegistryError::Store(fault)) => return Err(fault),
@@ -61,37 +61,20 @@ pub async fn plan_with(
     if !errors.is_empty() {
         return Err(Fault::job(errors));
     }
+    super::evaluation::check(sources, job, artifact.model.task(), &planned).await?;
     let columns = uses(&artifact, &planned);
     let scored = match &job.predict {
         Some(section) => Some(sections::plan_scored(sources.stores, job, section, &planned, &columns, now_ns).await?),
         None => None,
     };
-    Ok(Plan { earlier: Some(model_id(reference, &record)), ..describe(job, &planned, columns, scored) })
-}
-
-/// A reference that always leads to the same model.
-fn pinned(model: &ModelId) -> String {
-    match (&model.name, model.version) {
-        (Some(name), Some(version)) => format!("{name}@{version}"),
-        _ => model.reference.clone(),
-    }
-}
-
-fn model_id(reference: &str, record: &Record) -> ModelId {
-    ModelId {
-        reference: reference.to_owned(),
-        name: record.name.clone(),
-        version: record.version,
-        sha256: record.sha256.clone(),
-        artifact: record.artifact.clone(),
-    }
+    Ok(Plan { earlier: Some(ModelId::of(reference, &record)), ..describe(job, &planned, columns, scored) })
 }
 
 /// What is trained must be what was trained.
 fn of_training(train: &Train, record: &Record, artifact: &Artifact, reference: &str) -> Option<JobError> {
     let before = record.job.train.as_ref();
     let algorithm = before.map_or("no algorithm", |before| before.algorithm.as_str());
-    if algorithm != train.algorithm || !matches!(artifact.model, Model::Trees(_)) {
+    if algorithm != train.algorithm || !matches!(artifact.model.bare(), Model::Trees(_)) {
         let message = format!("{reference} was trained with `{algorithm}`: `{}` cannot go on from it", train.algorithm);
         return Some(JobError::at(PLACE, message).hint("name a model of the same algorithm, or leave `warm_start` out"));
     }

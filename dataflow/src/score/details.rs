@@ -1,4 +1,4 @@
-//! Columns beside the predictions of a model of trees: contributions, leaves, stages. All numbers are those of the
+//! Columns beside the predictions of a model: contributions, and of trees leaves and stages. All numbers are those of the
 //! model's own functions; here they become columns.
 
 use std::sync::Arc;
@@ -7,11 +7,13 @@ use arrow::array::{ArrayRef, Float64Array, Int32Array, ListArray, StringArray, S
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use sheaf_job::{Details, Explain, not_of_trees};
+use sheaf_learn::explain::linear;
 use sheaf_learn::model::Model;
 use sheaf_learn::shard::{EncodedShard, Schema};
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::shap::contributions;
 
+use super::Scorer;
 use crate::features::FitError;
 
 /// Bytes of the columns that are made at once, about.
@@ -22,6 +24,7 @@ const FEWEST: usize = 64;
 /// The columns that are asked for.
 pub(super) struct Columns {
     details: Details,
+    expected: Vec<f64>,
     features: Vec<String>,
     /// What tells the columns of one output from those of another: nothing, or the class.
     outputs: Vec<String>,
@@ -31,28 +34,35 @@ pub(super) struct Columns {
 
 impl Columns {
     /// Columns of a model that was checked against its schema; `None` where nothing is asked for.
-    pub fn new(details: &Details, model: &Model, schema: &Schema) -> Result<Option<Self>, FitError> {
-        let Some(key) = details.asked().first().copied() else { return Ok(None) };
+    pub fn new(Scorer { details, model, expected, .. }: &Scorer, schema: &Schema) -> Result<Option<Self>, FitError> {
+        if details.asked().is_empty() {
+            return Ok(None);
+        }
         let refused = |message: String, hint: String| FitError::Data(format!("{message}; {hint}"));
-        let Model::Trees(trees) = model else {
-            let refusal = not_of_trees(key, "another kind");
-            return Err(refused(refusal.message, refusal.hint));
+        let trees = match (model.bare(), details.asked().into_iter().find(|key| *key != "explain" || !linear::is_linear(model))) {
+            (Model::Trees(trees), _) => trees.trees.len(),
+            (_, None) => 0,
+            (_, Some(key)) => {
+                let refusal = not_of_trees(key, "another kind");
+                return Err(refused(refusal.message, refusal.hint));
+            }
         };
-        if let Some(error) = details.too_wide(schema.features.len() * trees.outputs()) {
+        let scores = model.outputs(schema);
+        if let Some(error) = details.too_wide(schema.features.len() * scores) {
             return Err(refused(error.message, error.hint.unwrap_or_default()));
         }
-        if let Some((_, refusal)) = details.too_many(trees.trees.len(), trees.trees.len() / trees.outputs()) {
+        if let Some((_, refusal)) = details.too_many(trees, trees / scores) {
             return Err(refused(refusal.message, refusal.hint));
         }
-        let outputs = match trees.outputs() {
+        let outputs = match scores {
             1 => vec![String::new()],
             _ => schema.classes.iter().map(|class| format!("_{class}")).collect(),
         };
         let features: Vec<String> = schema.features.iter().map(|feature| feature.name.clone()).collect();
         let explained = details.explain.map_or(0, |_| outputs.len() * (features.len() + 1));
         let entries = usize::from(details.leaves) + 4 * usize::from(details.staged.is_some());
-        let bytes = 16 * explained + 8 * entries * (trees.trees.len() + outputs.len());
-        Ok(Some(Self { details: details.clone(), features, outputs, bytes: bytes.max(1) }))
+        let bytes = 16 * explained + 8 * entries * (trees + outputs.len());
+        Ok(Some(Self { details: details.clone(), expected: expected.clone(), features, outputs, bytes: bytes.max(1) }))
     }
 
     /// Rows that are scored at once.
@@ -92,17 +102,18 @@ impl Columns {
 
     /// The columns of all rows of a shard.
     pub fn make(&self, model: &Model, schema: &Schema, shard: &EncodedShard) -> Result<Vec<ArrayRef>, FitError> {
-        let Model::Trees(trees) = model else {
-            return Err(FitError::Data("the model is another one than the columns beside its predictions were made for".into()));
-        };
         let mut out = Vec::new();
         if let Some(explain) = self.details.explain {
-            let all = contributions(trees, schema, shard, 0..shard.rows);
+            let all = match model {
+                Model::Trees(trees) => contributions(trees, schema, shard, 0..shard.rows),
+                _ => linear::contributions(model, schema, &self.expected, shard),
+            };
             for output in 0..self.outputs.len() {
                 let own = Contributions { all: &all, features: self.features.len(), outputs: self.outputs.len(), output };
                 out.extend(self.explained(explain, &own)?);
             }
         }
+        let Model::Trees(trees) = model else { return Ok(out) };
         if self.details.leaves {
             let leaves = trees.leaves(schema, shard, 0..shard.rows).into_iter().map(|leaf| leaf as i32);
             let values: ArrayRef = Arc::new(Int32Array::from_iter_values(leaves));

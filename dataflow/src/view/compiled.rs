@@ -23,6 +23,7 @@ use crate::features::{FitError, Type};
 use crate::prepared::PreparedShard;
 use crate::queries;
 use crate::split::{Grouped, Places, group};
+use crate::view::beside::CompiledBeside;
 use crate::view::{Output, RowIds, Source, Test, View};
 
 /// A [`View`] ready to encode; shared by threads.
@@ -40,13 +41,15 @@ pub struct CompiledView {
     split: Option<Reading>,
     ids: Vec<Reading>,
     filters: BTreeMap<String, Condition>,
+    /// Of each output that stands beside the steps.
+    beside: Vec<Option<CompiledBeside>>,
 }
 
 /// A prepared column and how it is read.
-struct Reading {
+pub(crate) struct Reading {
     at: usize,
     name: String,
-    ty: Type,
+    pub ty: Type,
 }
 
 /// A row-wise condition over prepared columns.
@@ -69,7 +72,12 @@ impl CompiledView {
             RowIds::OfColumns(columns) => columns.iter().map(|c| reading(&prepared, c, None)).collect::<Result<_, _>>()?,
             _ => Vec::new(),
         };
+        let beside = |output: &Output| match &output.source {
+            Source::Beside(beside) => beside.compile(&prepared, session).map(Some),
+            _ => Ok(None),
+        };
         Ok(CompiledView {
+            beside: view.outputs.iter().map(beside).collect::<Result<_, _>>()?,
             schema: view.schema(),
             starts,
             ops: run::compile(ops, session)?,
@@ -187,7 +195,7 @@ impl CompiledView {
         let places = self.view.split.places(rows, row_ids, text.as_ref())?;
         // By time rows are known by it, and learn from those before them.
         let times = self.view.split.time_ids(text.as_ref())?;
-        let row_ids = times.as_deref().unwrap_or(row_ids);
+        let (own_ids, row_ids) = (row_ids, times.as_deref().unwrap_or(row_ids));
         let trains = |row: usize| {
             let held_out = places.folds.get(row).is_some_and(|fold| Some(*fold) == self.view.held_out);
             let left_out = places.left_out.get(row).copied().unwrap_or(false);
@@ -196,7 +204,10 @@ impl CompiledView {
         run::run(&self.ops, &mut columns, &Rows { count: rows, training: Training { ids: row_ids, is: &trains } })?;
         let queries = self.query.as_ref().map(|query| query.queries(batch, &places.segments)).transpose()?;
         let grouped = group(&places);
-        let outputs = self.view.outputs.iter().map(|o| self.output(o, &columns, batch, &grouped));
+        let outputs = self.view.outputs.iter().zip(&self.beside).map(|(output, beside)| match beside {
+            Some(beside) => beside.make(batch, own_ids, &grouped),
+            None => self.output(output, &columns, batch, &grouped),
+        });
         let shard = EncodedShard {
             index,
             rows: grouped.frame.stored(),
@@ -215,6 +226,7 @@ impl CompiledView {
         let number = |name: &str| plain(columns, name).map(|(array, ty)| numeric(&array, ty, grouped));
         match &output.source {
             Source::Number(name) => number(name),
+            Source::Beside(_) => Err(FitError::Data(format!("`{}` was not compiled", output.name))),
             Source::Feature => match columns.get(&output.name) {
                 Some(Values::Code(codes)) => Ok(Column::Code(grouped.pick(codes.len(), |row| codes[row]).into())),
                 Some(Values::Sparse(offsets, entries)) => {
@@ -280,7 +292,7 @@ impl CompiledView {
 }
 
 impl Reading {
-    fn read(&self, batch: &RecordBatch) -> Result<ArrayRef, FitError> {
+    pub(crate) fn read(&self, batch: &RecordBatch) -> Result<ArrayRef, FitError> {
         cast_to(&self.name, batch.column(self.at), self.ty)
     }
 
@@ -294,7 +306,7 @@ impl Reading {
 }
 
 /// Finds a column; `ty` is the type it must be readable as, or its own.
-fn reading(prepared: &SchemaRef, name: &str, ty: Option<Type>) -> Result<Reading, FitError> {
+pub(crate) fn reading(prepared: &SchemaRef, name: &str, ty: Option<Type>) -> Result<Reading, FitError> {
     let Some((at, field)) = prepared.column_with_name(name) else {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
         let hint = meant(name, names, "the rows have");

@@ -3,6 +3,7 @@
 //! makes each of them once, whichever view asks first.
 
 use serde::Serialize;
+use sha2::{Digest as _, Sha256};
 use sheaf_job::Param;
 use sheaf_learn::shard::FeatureKind;
 
@@ -60,7 +61,7 @@ impl View {
         let all = run::lower(&self.steps, &self.columns, &self.traced().1);
         let trail = Trail::of(&self.steps);
         let outputs = self.outputs.iter().enumerate();
-        out.extend(outputs.map(|(at, output)| (Part::Column(at), text(&self.made(&all, &trail, &output.name, &output.source)))));
+        out.extend(outputs.map(|(at, output)| (Part::Column(at), self.made(&all, &trail, &output.name, &output.source))));
         out.extend(self.target.as_ref().map(|t| (Part::Target, text(&("target", t)))));
         out.extend(self.weight.as_ref().map(|w| (Part::Weight, text(&("weight", w)))));
         out.extend(self.offset.as_ref().map(|o| (Part::Offset, text(&("offset", o)))));
@@ -70,7 +71,7 @@ impl View {
     }
 
     /// The view that makes these parts only, of the same rows in the same order. The frame always comes. A view has
-    /// either features or other columns, so that leaving out some changes none of the rest.
+    /// either features or other columns of its steps, so that leaving out some changes none of the rest.
     pub fn only(&self, parts: &[Part]) -> View {
         let wanted = |part| parts.contains(&part);
         let outputs = self.outputs.iter().enumerate().filter(|(at, _)| wanted(Part::Column(*at)));
@@ -98,9 +99,11 @@ impl View {
         text(&Frame { split: &self.split, filter, not_null })
     }
 
-    fn made<'a>(&'a self, all: &Lowered, trail: &Trail<'_>, name: &'a str, source: &'a Source) -> Made<'a> {
+    fn made(&self, all: &Lowered, trail: &Trail<'_>, name: &str, source: &Source) -> String {
         let (kind, column, test, filter) = match source {
             Source::Feature => (kind_of(trail, name), name, None, None),
+            // It may hold a whole model.
+            Source::Beside(beside) => return format!("beside {:x}", Sha256::digest(text(beside))),
             Source::Number(column) => (NUMBER, column.as_str(), None, None),
             Source::Text(column) => ("text", column.as_str(), None, None),
             Source::Glimpse(column) => ("glimpse", column.as_str(), None, None),
@@ -118,7 +121,7 @@ impl View {
         let (ops, inputs) = all.only(reads);
         let reads = self.columns.iter().filter(|(name, _)| inputs.contains(name)).map(|(name, ty)| (name.as_str(), *ty));
         let held_out = self.held_out.filter(|_| run::tell_training_rows(&ops));
-        Made { kind, column, ops, reads: reads.collect(), test, filter, held_out }
+        text(&Made { kind, column, ops, reads: reads.collect(), test, filter, held_out })
     }
 }
 

@@ -236,6 +236,7 @@ pub fn read(source: &Source, overrides: &Overrides) -> Result<JobFile, Vec<Diagn
     let job = match yaml::parse(&source.text, &mut reader.diagnostics) {
         Some(mut root) => {
             set::apply(&mut root, &overrides.set, &mut reader.diagnostics);
+            sections::tune::lend_folds(&mut reader, &mut root);
             sections::job(&mut reader, &root)
         }
         None => None,

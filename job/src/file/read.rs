@@ -10,6 +10,7 @@ use super::params::Params;
 use super::suggest::{did_you_mean, folded};
 use super::yaml::{Core, Entry, Node, Style, Yaml, core, describe_core, shorten};
 use super::{Diagnostic, Overrides, Place, Spans};
+use crate::features::step::Written;
 
 /// The keys of one map in the grammar.
 pub struct Grammar {
@@ -76,12 +77,22 @@ pub struct Reader<'s> {
     /// What was taken for something else that means the same.
     pub notes: Vec<Diagnostic>,
     pub spans: Spans,
+    /// What was written of the keys of feature steps, by their paths: a search changes some of them.
+    pub steps: BTreeMap<String, Written>,
 }
 
 impl<'s> Reader<'s> {
     pub fn new(text: &'s str, overrides: &'s Overrides) -> Self {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        Self { text, overrides, params: Params::default(), diagnostics: Vec::new(), notes: Vec::new(), spans: Spans::default() }
+        Self {
+            text,
+            overrides,
+            params: Params::default(),
+            diagnostics: Vec::new(),
+            notes: Vec::new(),
+            spans: Spans::default(),
+            steps: BTreeMap::new(),
+        }
     }
 
     /// Records what was taken for something else that means the same.
@@ -93,6 +104,11 @@ impl<'s> Reader<'s> {
     pub fn error(&mut self, place: Place, path: &str, message: impl Into<String>) -> &mut Diagnostic {
         self.diagnostics.push(Diagnostic::new(place, path, message));
         self.diagnostics.last_mut().expect("pushed on the line above")
+    }
+
+    /// Records an error at a part of the job that has been read.
+    pub fn error_at(&mut self, path: &str, message: impl Into<String>) -> &mut Diagnostic {
+        self.error(self.spans.nearest(path).unwrap_or_default(), path, message)
     }
 
     /// Where errors about a path point.

@@ -42,7 +42,7 @@ fn node(value: Yaml) -> Node {
 }
 
 /// A list, a map or quoted text as YAML has them; all else is one value as it stands.
-fn value(text: &str) -> Node {
+pub fn value(text: &str) -> Node {
     let mut refused = Vec::new();
     let parsed = text.starts_with(['[', '{', '"', '\'']).then(|| yaml::parse(text, &mut refused)).flatten();
     match parsed.filter(|_| refused.is_empty()) {
@@ -63,7 +63,8 @@ fn nowhere(parsed: Node) -> Node {
     })
 }
 
-fn put(at: &mut Node, path: &str, rest: &str, new: Node) -> Result<(), Refusal> {
+/// Puts a value at `rest` below a node whose own path is `path`.
+pub fn put(at: &mut Node, path: &str, rest: &str, new: Node) -> Result<(), Refusal> {
     if rest.is_empty() {
         *at = new;
         return Ok(());
@@ -119,6 +120,10 @@ fn next_key<'p>(entries: &[Entry], path: &str, rest: &'p str) -> Result<(&'p str
     let there = entries.iter().filter_map(|entry| Some((entry.key.len(), behind(rest, &entry.key)?)));
     if let Some((length, rest_of)) = there.max_by_key(|(length, _)| *length) {
         return Ok((&rest[..length], rest_of));
+    }
+    // A setting that is searched is called by its whole path.
+    if path == "tune.space" {
+        return Ok((rest, ""));
     }
     // A limit is called by segment and metric.
     let dots = if path == "evaluate.limits" { 2 } else { 1 };

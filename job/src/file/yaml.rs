@@ -63,6 +63,12 @@ impl Node {
         matches!(&self.value, Yaml::Scalar { text, style: Style::Plain } if core(text) == Core::Null)
     }
 
+    /// The entry of a key, if this is a map that has it.
+    pub fn entry(&self, key: &str) -> Option<&Entry> {
+        let Yaml::Map(entries) = &self.value else { return None };
+        entries.iter().find(|entry| entry.key == key)
+    }
+
     /// What the value is, for messages.
     pub fn describe(&self) -> String {
         match &self.value {

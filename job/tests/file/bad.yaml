@@ -85,7 +85,7 @@ error: unknown key `banana`
   |
 4 | banana: 1
   | ^^^^^^
-  = help: a job takes: version, name, seed, params, model, tables, history, prepare, columns, checks, split, features, train, evaluate, publish, predict, write
+  = help: a job takes: version, name, seed, params, model, tables, history, prepare, columns, checks, split, features, train, tune, evaluate, publish, predict, write
 
 === duplicate key
 ...
@@ -109,15 +109,9 @@ error: `seed` is given twice; first on line 4, column 1
 
 === later sections
 ...
-tune: {search: random}
+seed: 1
 monitor: {drift: {metric: psi, max: 0.2}}
 >>>
-error: `tune` is not supported yet
- --> job.yaml:4:1
-  |
-4 | tune: {search: random}
-  | ^^^^
-
 error: `monitor` is not supported yet
  --> job.yaml:5:1
   |
@@ -1215,17 +1209,6 @@ error: `train.objective`: say `task` (regression, binary, multiclass, ranking) o
   |        ^
   = help: it is never guessed
 
-=== train with several candidates
-...
-train: [{algorithm: linear_regression}]
->>>
-error: `train` with several candidates is not supported yet
- --> job.yaml:4:8
-  |
-4 | train: [{algorithm: linear_regression}]
-  |        ^
-  = help: train one: `train: {algorithm: …}`
-
 === train without a target
 ...
 train: {algorithm: linear_regression}
@@ -1273,12 +1256,6 @@ error: `f1_score(average=macro)` is not a metric
   |                                    ^^^^^^^^^^^^^^^^^^^^^^^
   = help: write `f1` of two classes, of many one of: f1_macro, f1_micro, f1_weighted
 
-error: `threshold` is not supported yet
- --> job.yaml:8:3
-  |
-8 |   threshold: {maximize: f1}
-  |   ^^^^^^^^^
-
 error: `evaluate.limits.test.auc` must be a map with `min`, `max` or both, found the number 0.8
   --> job.yaml:10:15
    |
@@ -1299,18 +1276,6 @@ error: `tset` is not a segment
 12 |     tset.auc: {min: 0.8}
    |     ^^^^^^^^
    = help: did you mean `test`?
-
-error: a limit per slice (`part.metric[column]`) is not supported yet
-  --> job.yaml:13:5
-   |
-13 |     test.auc[country]: {min: 0.5}
-   |     ^^^^^^^^^^^^^^^^^
-
-error: `not_below` is not supported yet
-  --> job.yaml:14:29
-   |
-14 |     test.pr_auc: {min: 0.5, not_below: production}
-   |                             ^^^^^^^^^
 
 error: `evaluate.limits.test.f1` has no bound
   --> job.yaml:15:14
@@ -1592,14 +1557,14 @@ error: `auc` is not a metric of `linear_regression`
   |
 6 | evaluate: {metrics: [rmse, auc], limits: {test.log_loss: {max: 1}}}
   |                            ^^^
-  = help: it has: rmse, mae, r2, mse
+  = help: it has: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99
 
 error: `log_loss` is not a metric of `linear_regression`
  --> job.yaml:6:58
   |
 6 | evaluate: {metrics: [rmse, auc], limits: {test.log_loss: {max: 1}}}
   |                                                          ^
-  = help: it has: rmse, mae, r2, mse
+  = help: it has: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99
 
 === views
 version: 1
@@ -2005,3 +1970,198 @@ error: `split.column` is missing
 4 | split: {by: stratified, test: 0.2}
   |        ^
   = help: the prepared column with the classes; where there is a target, it is that
+
+=== settings that cannot be searched
+version: 1
+name: small
+tables: {rows: rows.parquet}
+columns: {target: y}
+features: [{impute: x}]
+train: {algorithm: logistic_regression}
+tune:
+  folds: 5
+  space:
+    l2: [1, 2]
+    train.C: [1, 10]
+    train[1].l2: [1]
+    train.l1: {log: [0, 1]}
+    train.l2: {uniform: [-1, 1]}
+    features.imput.strategy: [mean]
+    features.impute.strategy: [mean, mode]
+>>>
+error: `l2` is no setting of `train` or `features`
+  --> job.yaml:10:5
+   |
+10 |     l2: [1, 2]
+   |     ^^
+   = help: write `train.l2`, or `features.STEP.KEY`
+
+error: `C` is not a parameter of `logistic_regression`
+  --> job.yaml:11:5
+   |
+11 |     train.C: [1, 10]
+   |     ^^^^^^^
+   = help: the loss is a mean over rows here: `C=c` is `l2: 1/(c·n)` with n training rows (for an l1 penalty `l1: 1/(c·n)`)
+
+error: there is no `train[1]`
+  --> job.yaml:12:5
+   |
+12 |     train[1].l2: [1]
+   |     ^^^^^^^^^^^
+   = help: `train` has 1, from [0] on
+
+error: a logarithmic range begins above 0
+  --> job.yaml:13:21
+   |
+13 |     train.l1: {log: [0, 1]}
+   |                     ^
+
+error: `l2` must be a number at or above 0
+  --> job.yaml:14:25
+   |
+14 |     train.l2: {uniform: [-1, 1]}
+   |                         ^
+
+error: `features` has no step `imput`
+  --> job.yaml:15:5
+   |
+15 |     features.imput.strategy: [mean]
+   |     ^^^^^^^^^^^^^^^^^^^^^^^
+   = help: did you mean `impute`?
+
+error: `tune.space.features.impute.strategy[1]` cannot be `mode`
+  --> job.yaml:16:38
+   |
+16 |     features.impute.strategy: [mean, mode]
+   |                                      ^^^^
+   = help: known: mean, median, most_frequent, constant
+
+=== a grid of a range, a wrong value, and no rows to compare by
+version: 1
+name: small
+tables: {rows: rows.parquet}
+columns: {target: y}
+train: {algorithm: logistic_regression}
+tune:
+  search: grid
+  space:
+    train.l2: {log: [0.1, 1]}
+    train.solver: [newton, saga]
+>>>
+error: candidates are compared by rows that neither train nor test, and there are none
+ --> job.yaml:6:1
+  |
+6 | tune:
+  | ^^^^
+  = help: add `folds: 5` or `validation: 0.2` to `split`
+
+error: a grid cannot try all of a range
+ --> job.yaml:9:15
+  |
+9 |     train.l2: {log: [0.1, 1]}
+  |               ^
+  = help: add `steps: 10` to it, or write `search: tpe`
+
+error: `train.solver`: "saga" is not one of auto, newton, lbfgs
+  --> job.yaml:10:19
+   |
+10 |     train.solver: [newton, saga]
+   |                   ^
+
+=== learners of two tasks
+version: 1
+name: small
+tables: {rows: rows.parquet}
+columns: {target: y}
+split: {folds: 3}
+train:
+  - {algorithm: logistic_regression}
+  - {algorithm: linear_regression}
+>>>
+error: `linear_regression` learns regression here, and the first learner binary
+ --> job.yaml:8:5
+  |
+8 |   - {algorithm: linear_regression}
+  |     ^
+  = help: give all the same `task` or `objective`
+
+=== a measure of one's own has no direction
+version: 1
+name: small
+tables: {rows: rows.parquet}
+columns: {target: y}
+train: {algorithm: logistic_regression}
+tune: {folds: 3, metric: cost, space: {train.l2: [1, 2]}}
+evaluate: {metrics: {cost: sum(x)}}
+>>>
+error: it is not known whether more `cost` is better
+ --> job.yaml:6:26
+  |
+6 | tune: {folds: 3, metric: cost, space: {train.l2: [1, 2]}}
+  |                          ^^^^
+  = help: write `maximize: cost` or `minimize: cost`
+
+=== decisions and groups without what they need
+version: 1
+name: small
+tables: {rows: rows.parquet}
+columns: {target: y}
+split: {test: 0.2}
+train: {algorithm: logistic_regression}
+evaluate:
+  threshold: {recall: 0.9}
+  limits:
+    test.disparate_impact[sex]: {min: 0.8}
+>>>
+error: `evaluate.threshold` is chosen by rows that neither train nor test, and there are none
+ --> job.yaml:8:14
+  |
+8 |   threshold: {recall: 0.9}
+  |              ^
+  = help: add `validation: 0.1` or `folds: 5` to `split`
+
+error: `test.disparate_impact[sex]` names no groups of `evaluate.fairness`
+  --> job.yaml:10:33
+   |
+10 |     test.disparate_impact[sex]: {min: 0.8}
+   |                                 ^
+   = help: write `fairness: {columns: [COLUMN]}`, and `test.disparate_impact[COLUMN]`
+
+=== wrong keys of a closer look
+version: 1
+name: small
+tables: {rows: rows.parquet}
+columns: {target: y}
+train: {algorithm: logistic_regression}
+evaluate:
+  metrics: [lift, {auc: sum(x)}]
+  threshold: {maximize: auc}
+  confidence: 95
+>>>
+error: `lift` is not a metric
+ --> job.yaml:7:13
+  |
+7 |   metrics: [lift, {auc: sum(x)}]
+  |             ^^^^
+  = help: write one of: lift@1, lift@5, lift@10, lift@20, lift@50
+
+error: there is a measure `auc` already
+ --> job.yaml:7:20
+  |
+7 |   metrics: [lift, {auc: sum(x)}]
+  |                    ^^^
+  = help: give yours another name
+
+error: `auc` is the same at every threshold
+ --> job.yaml:8:25
+  |
+8 |   threshold: {maximize: auc}
+  |                         ^^^
+  = help: write a measure of your own, or one of: accuracy, precision, recall, f1, balanced_accuracy, mcc, false_positive_rate, selection_rate
+
+error: `evaluate.confidence` must be a level from 0.5 to below 1, found the number 95
+ --> job.yaml:9:15
+  |
+9 |   confidence: 95
+  |               ^^
+  = help: write 0.95 for 95 %

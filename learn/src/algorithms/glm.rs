@@ -1,6 +1,8 @@
 //! What linear and logistic regression share: one survey of the training rows, then steps of L-BFGS or
 //! Newton over them. Minimizes Σ w·loss / Σ w + l1·‖β‖₁ + l2/2·‖β‖₂², the intercept never penalised.
 
+pub mod path;
+
 use serde::{Deserialize, Serialize};
 
 use super::linear_regression::is_too_wide;
@@ -72,6 +74,9 @@ pub struct FittedLinear {
     pub loss: f64,
     /// What the user should know: constant and dependent columns, a fit that did not converge.
     pub warnings: Vec<String>,
+    /// What each feature adds to the score on average.
+    #[serde(default)]
+    pub expected: Vec<f64>,
 }
 
 /// Where a fit stands.
@@ -229,7 +234,8 @@ impl Algorithm for Glm {
         };
         let warnings = self.warnings(scaling, optimizer, converged, loss);
         let model = Model::Linear(LinearModel { task, intercept, coefficients });
-        Ok(FittedLinear { model, iterations: optimizer.iterations(), converged, loss, warnings })
+        let expected = crate::explain::linear::expected(&model, &self.schema, &scaling.mean);
+        Ok(FittedLinear { model, iterations: optimizer.iterations(), converged, loss, warnings, expected })
     }
 }
 
@@ -346,8 +352,8 @@ impl Glm {
         Ok(())
     }
 
-    fn tell_gradient(&self, state: &mut State, loss: f64, residual: f64, sums: &[f64]) -> Result<(), LearnError> {
-        let (scaling, optimizer) = begun(state)?;
+    /// The gradient of the mean loss in the optimizer's coordinates, from sums over the stored columns.
+    fn slope(&self, scaling: &Scaling, residual: f64, sums: &[f64]) -> Vec<f64> {
         let numeric = numeric_slots(&self.schema);
         let slots = (0..sums.len()).map(|j| {
             let sum = if numeric[j] { sums[j] } else { sums[j] - scaling.centre[j] * residual };
@@ -357,6 +363,23 @@ impl Glm {
         if self.fit_intercept {
             gradient[0] = residual / scaling.weight;
         }
+        gradient
+    }
+
+    /// Gradient and Hessian of the mean loss in the optimizer's coordinates.
+    fn slope_and_bend(&self, scaling: &Scaling, gradient: &[f64], hessian: Vec<f64>) -> (Vec<f64>, Symmetric) {
+        let first = usize::from(!self.fit_intercept);
+        let mut matrix = Symmetric::new(scaling.factor.len() + 1, hessian);
+        if !self.fit_intercept {
+            matrix = matrix.without_first();
+        }
+        matrix.scale(1.0 / scaling.weight);
+        (gradient[first..].iter().map(|g| g / scaling.weight).collect(), matrix)
+    }
+
+    fn tell_gradient(&self, state: &mut State, loss: f64, residual: f64, sums: &[f64]) -> Result<(), LearnError> {
+        let (scaling, optimizer) = begun(state)?;
+        let mut gradient = self.slope(scaling, residual, sums);
         let value = self.penalise(scaling, optimizer.ask(), loss / scaling.weight, &mut gradient);
         let status = optimizer.tell(value, &gradient, None)?;
         if let (Some(patience), Optimizer::Lbfgs(slow)) = (self.patience, &*optimizer)
@@ -373,18 +396,18 @@ impl Glm {
     }
 
     fn tell_hessian(&self, state: &mut State, loss: f64, gradient: &[f64], hessian: Vec<f64>) -> Result<(), LearnError> {
+        let (scaling, _) = begun(state)?;
+        let (mean, (gradient, matrix)) = (loss / scaling.weight, self.slope_and_bend(scaling, gradient, hessian));
+        self.tell_means(state, mean, gradient, matrix)
+    }
+
+    /// Takes in the mean loss with its gradient and Hessian, all without penalties.
+    fn tell_means(&self, state: &mut State, loss: f64, mut gradient: Vec<f64>, mut matrix: Symmetric) -> Result<(), LearnError> {
         let (scaling, optimizer) = begun(state)?;
-        let first = usize::from(!self.fit_intercept);
-        let mut gradient: Vec<f64> = gradient[first..].iter().map(|g| g / scaling.weight).collect();
-        let mut matrix = Symmetric::new(scaling.factor.len() + 1, hessian);
-        if !self.fit_intercept {
-            matrix = matrix.without_first();
-        }
-        matrix.scale(1.0 / scaling.weight);
         for (j, l2) in self.l2_penalties(scaling).into_iter().enumerate() {
             matrix.add_diagonal(j, l2);
         }
-        let value = self.penalise(scaling, optimizer.ask(), loss / scaling.weight, &mut gradient);
+        let value = self.penalise(scaling, optimizer.ask(), loss, &mut gradient);
         state.status = optimizer.tell(value, &gradient, Some(matrix))?;
         Ok(())
     }

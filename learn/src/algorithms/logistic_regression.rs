@@ -25,7 +25,7 @@ pub const ENTRY: Entry = Entry {
     summary: "two or many classes by a linear model with l1 and l2 penalties",
     kind: Kind::Learner,
     same: &["logreg", "logistic", "logistic_reg", "logit"],
-    answers: &[("LogisticRegressionCV", "with `l2`; `split` gives validation rows to choose it by")],
+    answers: &[("LogisticRegressionCV", "and `tune: {folds: 5, space: {train.l2: {log: [1e-6, 1], steps: 10}}}`")],
     params: PARAMS,
     foreign: FOREIGN,
     tasks: &[Task::Binary, Task::Multiclass],

@@ -29,6 +29,8 @@ pub struct Scaling {
     pub constant: Vec<bool>,
     /// Weight of the l2 penalty.
     pub l2: f64,
+    /// Weighted mean of every slot as it is stored.
+    pub mean: Vec<f64>,
 }
 
 /// How the classes are weighted.
@@ -164,6 +166,7 @@ impl Scaling {
             centre: Vec::with_capacity(width),
             factor: Vec::with_capacity(width),
             penalised: Vec::with_capacity(width),
+            mean: slots.iter().map(|slot| slot.mean).collect(),
             weight: all.weight,
             class_weight,
             class_totals: totals.iter().map(|m| m.weight).collect(),

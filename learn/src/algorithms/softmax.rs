@@ -419,8 +419,10 @@ impl Algorithm for Softmax {
                 "not converged after {steps} steps: set `max_iterations` higher, or `l2` above 0 where classes are separated"
             ));
         }
+        let model = Model::Softmax(SoftmaxModel { intercepts, coefficients });
         Ok(Fitted {
-            model: Model::Softmax(SoftmaxModel { intercepts, coefficients }),
+            expected: crate::explain::linear::expected(&model, &self.schema, &begun.scaling.mean),
+            model,
             iterations: begun.optimizer.iterations(),
             converged,
             loss: Some(loss.max(0.0)),

@@ -430,6 +430,7 @@ impl Algorithm for KMeans {
         }
         let centres = clusters.into_iter().map(|(_, centre)| centre.to_vec()).collect();
         Ok(Fitted {
+            expected: Vec::new(),
             model: Model::Clusters(ClusterModel { centres }),
             iterations: state.iterations,
             converged: state.converged,

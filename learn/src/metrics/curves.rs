@@ -100,10 +100,12 @@ impl Shape {
 
     pub fn curve(&self) -> Curve {
         let total: f64 = self.cells.iter().map(|(_, near)| near.weight()).sum();
+        let positive: f64 = self.cells.iter().map(|(_, near)| near.positive).sum();
         let (mut scores, mut open) = (Vec::new(), Near::default());
         for (_, near) in self.cells.iter().rev() {
             open += *near;
-            if open.weight() >= total / POINTS {
+            // A rare class may lie within the first hundredth of the rows.
+            if open.weight() >= total / POINTS || open.positive > 4.0 * positive / POINTS {
                 scores.push(std::mem::take(&mut open));
             }
         }

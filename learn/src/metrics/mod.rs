@@ -2,10 +2,16 @@
 //! rows, `multiclass` those that follow from a confusion matrix, `ranking` those that need rows in the order of their
 //! scores, `scoring` gives scores, `program` runs all over shards.
 
+pub mod assess;
 mod beside;
 mod clusters;
 mod counted;
 mod curves;
+mod decisions;
+pub mod fairness;
+pub mod formula;
+pub mod intervals;
+mod losses;
 mod multiclass;
 mod program;
 mod queries;
@@ -13,12 +19,14 @@ mod ranking;
 mod scoring;
 mod sums;
 mod table;
+mod tops;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 pub use curves::Curve;
+pub use decisions::Decisions;
 pub use multiclass::{ClassMetrics, Confusion, MOST_SHOWN};
 pub use program::{DEFAULT_PER_PASS, build};
 pub use table::{LATER, Metric, all, canonical_name, instead, known, negated, of, usual};

@@ -80,6 +80,12 @@ impl Tally {
         if good_target && good_scores && good_weight {
             sums.weight.add(weight);
             sums.loss.add(weight * surprise(probabilities[class]));
+            // Of equally likely classes the first stands before.
+            let is_before =
+                |(other, p): &(usize, &f64)| **p > probabilities[class] || (**p == probabilities[class] && *other < class);
+            if let Some(place) = sums.places.get_mut(probabilities.iter().enumerate().filter(is_before).count()) {
+                place.add(weight);
+            }
             let cell = class * self.classes + likeliest(probabilities);
             self.confusion.entry(cell as u32).or_default().add(weight);
         }
@@ -145,6 +151,14 @@ impl Table {
     /// Share of the rows that are right.
     pub fn accuracy(&self) -> Outcome {
         Ok(Compensated::of(self.hits.iter().copied()).value() / self.weight)
+    }
+
+    /// The correlation of classes and predictions (Gorodkin 2004); 0 where one of them is constant.
+    pub fn mcc(&self) -> Outcome {
+        let chance =
+            |a: &[f64], b: &[f64]| Compensated::of(a.iter().zip(b).map(|(a, b)| a / self.weight * (b / self.weight))).value();
+        let spread = (1.0 - chance(&self.actual, &self.actual)) * (1.0 - chance(&self.predicted, &self.predicted));
+        Ok(if spread > 0.0 { (self.accuracy()? - chance(&self.actual, &self.predicted)) / spread.sqrt() } else { 0.0 })
     }
 
     /// Mean recall of the classes that have rows. Source: scikit-learn's `balanced_accuracy_score`.

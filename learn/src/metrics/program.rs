@@ -8,17 +8,21 @@ use serde::{Deserialize, Serialize};
 use super::MetricsOutput;
 use super::beside::beside;
 use super::clusters::ClusterMetrics;
+use super::curves::Shape;
 use super::multiclass::{Table, Tally};
 use super::queries::QueryMetrics;
 use super::ranking::{Cell, Entries, Scan, Span, spans};
 use super::scoring::{GROUP, Kept, Names, Scoring, segments, wrong};
 use super::sums::{Scored, Sums};
-use super::table::{How, Metric, Outcome, usual};
+use super::table::{How, Metric, Outcome, TOO_LARGE, usual};
+use super::tops::Tops;
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
+use crate::decision::EVEN;
 use crate::kernels::Level;
 use crate::model::{Model, Task};
 use crate::program::{Program, ProgramSpec};
 use crate::shard::{EncodedShard, Segment};
+use crate::statistics::compensated::Compensated;
 use crate::statistics::predictions::Predictions;
 use crate::statistics::profile::Draw;
 use crate::statistics::{PerSegment, Runs, merge_runs, params};
@@ -48,16 +52,20 @@ fn default_per_pass() -> u64 {
     DEFAULT_PER_PASS
 }
 
-struct Metrics {
-    task: Task,
-    scoring: Scoring,
-    metrics: Vec<&'static Metric>,
-    per_pass: u64,
+pub(super) struct Metrics {
+    pub task: Task,
+    pub scoring: Scoring,
+    pub metrics: Vec<&'static Metric>,
+    pub per_pass: u64,
+    /// Probability from which a row is predicted positive.
+    pub cut: f64,
+    /// Whether curves are wanted.
+    pub is_drawn: bool,
 }
 
 /// What is to be done next, and everything known so far.
 #[derive(Debug, Serialize, Deserialize)]
-struct State {
+pub(super) struct State {
     phase: Phase,
     sums: PerSegment<Sums>,
     /// The first of the classes that are being ranked.
@@ -78,7 +86,7 @@ enum Phase {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Message {
+pub(super) enum Message {
     /// Sums, and the first count of scores if ranks are asked.
     Sum,
     /// Counts inside these cells of (ranking), all of one group of classes.
@@ -88,7 +96,7 @@ enum Message {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Partial {
+pub(super) enum Partial {
     Sum(Box<PerSegment<(Sums, Runs<u64, u64>)>>),
     Refine(Vec<Runs<u64, u64>>),
     Collect(Vec<Entries>),
@@ -139,7 +147,17 @@ impl Metrics {
             let asked = self.scoring.segments[segment as usize] && !shard.range(segment).is_empty();
             let scored = scored(segment as usize).filter(|_| asked)?;
             let counts = if self.ranked() { Cell::ALL.count(scored.scores) } else { Vec::new() };
-            Some((Sums::of(self.task, &scored), counts))
+            let total = |metric: &&Metric| {
+                let How::Term(term, ..) = metric.how else { return None };
+                Some(Compensated::of(scored.rows().filter(|(.., w)| *w > 0.0).map(|(f, y, w)| w * term(f, y))))
+            };
+            let cut = (self.is_drawn || !self.metrics.iter().all(|metric| metric.is_ranked())).then_some(self.cut);
+            let mut sums = Sums::of(self.task, cut, &scored);
+            if self.is_drawn {
+                sums.shape = Shape::of(self.task, &scored);
+            }
+            sums.terms = self.metrics.iter().map(total).collect();
+            Some((sums, counts))
         };
         Partial::Sum(Box::new(Segment::ALL.map(part)))
     }
@@ -177,6 +195,10 @@ impl Metrics {
             let Some((sums, counts)) = part else { continue };
             check(self.task, segment, &sums)?;
             state.cells[i] = Cell::ALL.split(counts).collect();
+            if self.metrics.iter().any(|metric| matches!(metric.how, How::Tops(_))) {
+                let all = sums.decisions();
+                state.scans[i].tops = Some(Tops::new(all.positive, all.weight - all.positive));
+            }
             state.sums[i] = Some(sums);
         }
         if self.task == Task::Multiclass {
@@ -243,11 +265,17 @@ impl Metrics {
         state.spans.iter().rev().take_while(fits).copied().collect()
     }
 
-    fn value(&self, metric: &Metric, sums: &Sums, table: Option<&Table>, scans: &[Scan]) -> Outcome {
+    fn value(&self, at: usize, sums: &Sums, table: Option<&Table>, scans: &[Scan]) -> Outcome {
         sums.weighs()?;
         let scan = |class: usize| &scans[class * Segment::ALL.len()];
-        let value = match (metric.how, table) {
+        let value = match (self.metrics[at].how, table) {
             (How::Sums(of), _) => of(sums),
+            (How::Decisions(of), _) => of(&sums.decisions()),
+            (How::Term(_, why, of), _) => {
+                let total = sums.terms.get(at).copied().flatten().map(Compensated::value).filter(|total| !total.is_nan());
+                of(sums, total.ok_or(why)? / sums.weight.value())
+            }
+            (How::Tops(of), _) => of(&scan(0).tops.unwrap_or_default()),
             (How::Ranks(of), _) => of(scan(0)),
             (How::Classes(of), Some(table)) => of(table),
             (How::Areas { weighted }, Some(table)) => table.area(weighted, |class| scan(class).auc()),
@@ -255,7 +283,7 @@ impl Metrics {
                 Err("it is a metric of another task")
             }
         }?;
-        if value.is_finite() { Ok(value) } else { Err("the value is too large for a number") }
+        if value.is_finite() { Ok(value) } else { Err(TOO_LARGE) }
     }
 
     /// What is known of one segment goes into the result.
@@ -264,8 +292,8 @@ impl Metrics {
         output.rows.insert(name.clone(), sums.rows);
         let table = (self.task == Task::Multiclass).then(|| Table::new(sums, self.scoring.outputs));
         let values = output.segments.entry(name.clone()).or_default();
-        for metric in &self.metrics {
-            let value = self.value(metric, sums, table.as_ref(), scans);
+        for (at, metric) in self.metrics.iter().enumerate() {
+            let value = self.value(at, sums, table.as_ref(), scans);
             values.insert(metric.name.to_owned(), value.ok());
             if let Err(reason) = value {
                 let reasons = output.undefined.entry(name.clone()).or_default();
@@ -303,7 +331,7 @@ fn check(task: Task, segment: Segment, sums: &Sums) -> Result<(), LearnError> {
 
 /// What a worker keeps of a shard.
 #[derive(Default)]
-struct Scores(Option<Kept>);
+pub(super) struct Scores(Option<Kept>);
 
 impl Scores {
     /// What is kept of the classes from `first` on.
@@ -465,11 +493,15 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
     }
     let scoring = Scoring::new(spec, task, model.as_ref(), params.scores.as_ref(), segments)?;
     if task == Task::Ranking {
-        let of = |metric: &&Metric| if let How::Queries(query) = metric.how { Some((metric.name, query)) } else { None };
-        let metrics = metrics.iter().filter_map(of).collect();
-        let segments = scoring.segments;
-        let scores = Box::new(move |shard: &EncodedShard| scoring.keep(shard, 0).scores);
-        return Ok(beside(QueryMetrics { scores, metrics, segments }, predictions));
+        return Ok(beside(of_queries(scoring, &metrics), predictions));
     }
-    Ok(beside(Metrics { task, scoring, metrics, per_pass }, predictions))
+    let cut = model.as_ref().map_or(EVEN, Model::cut);
+    Ok(beside(Metrics { task, scoring, metrics, per_pass, cut, is_drawn: true }, predictions))
+}
+
+/// Metrics of rankings over these scores.
+pub(super) fn of_queries(scoring: Scoring, metrics: &[&'static Metric]) -> QueryMetrics {
+    let of = |metric: &&Metric| if let How::Queries(query) = metric.how { Some((metric.name, query)) } else { None };
+    let (metrics, segments) = (metrics.iter().filter_map(of).collect(), scoring.segments);
+    QueryMetrics { scores: Box::new(move |shard: &EncodedShard| scoring.keep(shard, 0).scores), metrics, segments }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counted::Counted;
 use super::sums::Scored;
+use super::tops::Tops;
 use crate::algorithm::Merge;
 use crate::statistics::compensated::Compensated;
 use crate::statistics::order::key;
@@ -187,6 +188,8 @@ pub(super) struct Scan {
     area: Compensated,
     /// Σ weight of positives at a threshold × precision there.
     precision: Compensated,
+    /// Followed only where it is asked for.
+    pub tops: Option<Tops>,
 }
 
 impl Scan {
@@ -195,6 +198,11 @@ impl Scan {
         match entries {
             Entries::Unit(counted) => counted.descending().for_each(|(positive, negative)| self.count(positive, negative)),
             Entries::Weighted(runs) => runs.iter().rev().for_each(|(_, c)| self.weigh(*c)),
+        }
+        match (&mut self.tops, entries) {
+            (None, _) => {}
+            (Some(tops), Entries::Unit(counted)) => counted.descending().for_each(|(yes, no)| tops.take(yes as f64, no as f64)),
+            (Some(tops), Entries::Weighted(runs)) => runs.iter().rev().for_each(|(_, c)| tops.take(c.positive, c.negative)),
         }
     }
 

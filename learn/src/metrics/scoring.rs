@@ -92,6 +92,12 @@ impl Scoring {
         }
     }
 
+    /// Scores that stand in the first columns, of every segment.
+    pub fn of_columns(outputs: usize) -> Self {
+        let source = Source::Columns((0..outputs).collect());
+        Self { source, schema: Schema::default(), segments: [true; Segment::ALL.len()], outputs }
+    }
+
     /// The classes that are ranked together, from `first` on.
     pub fn group(&self, first: usize) -> Range<usize> {
         first..self.outputs.min(first + GROUP)

@@ -4,12 +4,18 @@
 use serde::{Deserialize, Serialize};
 
 use super::curves::Shape;
+use super::decisions::Decisions;
 use super::table::Outcome;
 use crate::algorithm::Merge;
 use crate::math;
 use crate::model::Task;
 use crate::statistics::compensated::Compensated;
 use crate::statistics::{Runs, merge_runs};
+
+/// Bins of probabilities in which calibration is measured.
+const BINS: usize = 10;
+/// Likeliest classes of a row that are told apart.
+const TOP: usize = 5;
 
 /// Rows of one segment of a shard: what is scored, learnt and how much it weighs.
 pub(super) struct Scored<'a> {
@@ -54,6 +60,12 @@ pub(super) struct Sums {
     false_positive: Compensated,
     correct: Compensated,
     target: Spread,
+    /// Σ w·(p − y) in each bin of probabilities.
+    surplus: [f64; BINS],
+    /// Many classes: weight of the rows whose class is the likeliest, the second likeliest ….
+    pub places: [Compensated; TOP],
+    /// Of each metric that is asked for the sum of its own term, if it has one.
+    pub terms: Vec<Option<Compensated>>,
     /// What pictures need.
     pub shape: Shape,
     /// Many classes: weight by true class · classes + predicted class.
@@ -123,10 +135,10 @@ impl Sums {
         Self { unit: true, ..Self::default() }
     }
 
-    /// Sums of one segment of a shard where a row has one score.
-    pub fn of(task: Task, scored: &Scored) -> Self {
+    /// Sums of one segment of a shard where a row has one score; from `cut` on it is positive. Without one, classes are only counted.
+    pub fn of(task: Task, cut: Option<f64>, scored: &Scored) -> Self {
         let unit = scored.weight.is_none_or(|w| w.iter().all(|w| *w == 1.0));
-        let mut sums = Self { unit, shape: Shape::of(task, scored), ..Self::default() };
+        let mut sums = Self { unit, ..Self::default() };
         for (score, target, weight) in scored.rows() {
             sums.rows += 1;
             if !sums.fits(task, score, target, weight) {
@@ -136,7 +148,10 @@ impl Sums {
             let error = target - score;
             sums.squared.add(weight * (error * error));
             match task {
-                Task::Binary | Task::Anomaly => sums.add_class(score, target == 1.0, weight),
+                Task::Binary | Task::Anomaly => match cut {
+                    Some(cut) => sums.add_class(score, score >= cut, target == 1.0, weight),
+                    None => sums.positive.add(weight * target),
+                },
                 Task::Regression | Task::Multiclass | Task::Ranking | Task::Cluster => sums.absolute.add(weight * error.abs()),
             }
         }
@@ -159,8 +174,8 @@ impl Sums {
         good_target && score.is_finite() && good_weight
     }
 
-    fn add_class(&mut self, score: f64, positive: bool, weight: f64) {
-        let predicted = score >= 0.5;
+    fn add_class(&mut self, score: f64, predicted: bool, positive: bool, weight: f64) {
+        self.surplus[((score * BINS as f64) as usize).min(BINS - 1)] += weight * (score - f64::from(u8::from(positive)));
         self.loss.add(weight * surprise(if positive { score } else { 1.0 - score }));
         self.positive.add(if positive { weight } else { 0.0 });
         self.true_positive.add(if predicted && positive { weight } else { 0.0 });
@@ -199,23 +214,29 @@ impl Sums {
     }
 
     /// Of two classes.
-    pub fn accuracy(&self) -> Outcome {
-        self.mean(self.correct)
+    pub fn decisions(&self) -> Decisions {
+        Decisions {
+            weight: self.weight.value(),
+            positive: self.positive.value(),
+            true_positive: self.true_positive.value(),
+            false_positive: self.false_positive.value(),
+            correct: self.correct.value(),
+        }
     }
 
-    pub fn precision(&self) -> Outcome {
-        let hits = self.true_positive.value();
-        ratio(hits, hits + self.false_positive.value(), "no row is predicted positive")
+    /// Σ w·|y − f| / Σ w·|y|, from the mean of |y|.
+    pub fn wape(&self, size: f64) -> Outcome {
+        ratio(self.mean_absolute()?, size, "the target is 0 in every row")
     }
 
-    pub fn recall(&self) -> Outcome {
-        ratio(self.true_positive.value(), self.positive.value(), "no row is positive")
+    /// Source: Naeini, Cooper and Hauskrecht (2015), with bins of equal width.
+    pub fn calibration_error(&self) -> Outcome {
+        self.mean(Compensated::of(self.surplus.iter().map(|surplus| surplus.abs())))
     }
 
-    /// 2·tp / (2·tp + fp + fn), where 2·tp + fp + fn = (tp + fp) + (tp + fn).
-    pub fn f1(&self) -> Outcome {
-        let (hits, false_alarms) = (self.true_positive.value(), self.false_positive.value());
-        ratio(2.0 * hits, hits + false_alarms + self.positive.value(), "no row is positive or predicted positive")
+    /// Share of the rows whose class is among the `k` likeliest, up to [`TOP`].
+    pub fn top(&self, k: usize) -> Outcome {
+        self.mean(Compensated::of(self.places[..k].iter().map(|weight| weight.value())))
     }
 
     /// 1 − Σ w·(y − f)² / Σ w·(y − ȳ)².
@@ -234,7 +255,7 @@ impl Sums {
 /// Not a metric's fault: no sum over rows can be trusted.
 const WEIGHTS_OVERFLOW: &str = "the sum of the weights is too large for a number";
 
-fn ratio(part: f64, whole: f64, reason: &'static str) -> Outcome {
+pub(super) fn ratio(part: f64, whole: f64, reason: &'static str) -> Outcome {
     if whole > 0.0 { Ok(part / whole) } else { Err(reason) }
 }
 
@@ -253,6 +274,9 @@ impl Merge for Sums {
         self.true_positive += right.true_positive;
         self.false_positive += right.false_positive;
         self.correct += right.correct;
+        self.surplus.iter_mut().zip(right.surplus).for_each(|(left, right)| *left += right);
+        self.places.iter_mut().zip(right.places).for_each(|(left, right)| *left += right);
+        self.terms.merge(right.terms);
         self.target.merge(right.target);
         self.shape.merge(right.shape);
         merge_runs(&mut self.confusion, right.confusion);

@@ -1,15 +1,18 @@
 //! Every metric is a row here: what it is called, whom it measures, and how its value follows from what is known of a
 //! segment. Reading, limits, help and the reference in docs/ are made from these rows.
 
+use super::decisions::Decisions;
+use super::losses;
 use super::multiclass::Table;
 use super::queries::{self, QueryMetric};
 use super::ranking::Scan;
 use super::sums::Sums;
+use super::tops::Tops;
 use crate::algorithm::LearnError;
 use crate::task::Task::{self, Anomaly, Binary, Cluster, Multiclass, Regression};
 
 /// A value, or why there is none.
-pub(super) type Outcome = Result<f64, &'static str>;
+pub(crate) type Outcome = Result<f64, &'static str>;
 
 /// A metric.
 #[derive(Debug)]
@@ -36,6 +39,12 @@ pub struct Metric {
 pub(super) enum How {
     /// Sums over rows.
     Sums(fn(&Sums) -> Outcome),
+    /// Which rows of two classes are predicted positive.
+    Decisions(fn(&Decisions) -> Outcome),
+    /// A term of a row's prediction and target, why it may be NaN, and what follows from its mean.
+    Term(fn(f64, f64) -> f64, &'static str, fn(&Sums, f64) -> Outcome),
+    /// The rows of the highest scores.
+    Tops(fn(&Tops) -> Outcome),
     /// Rows in the order of their scores.
     Ranks(fn(&Scan) -> Outcome),
     /// The confusion matrix of many classes.
@@ -60,6 +69,13 @@ const LARGER: Metric = Metric {
 };
 const SMALLER: Metric = Metric { higher_is_better: false, ..LARGER };
 
+pub(super) const TOO_LARGE: &str = "the value is too large for a number";
+const NO_COUNT: &str = "a target is below 0, or a prediction is not above 0";
+
+fn mean(_: &Sums, mean: f64) -> Outcome {
+    Ok(mean)
+}
+
 /// Metrics of rows. Those of queries stand in `queries`.
 #[rustfmt::skip]
 const ROWS: &[Metric] = &[
@@ -67,15 +83,48 @@ const ROWS: &[Metric] = &[
     Metric { name: "pr_auc", tasks: &[Binary, Anomaly], usual: &[Binary, Anomaly], doc: "average precision: Σ (recallₙ − recallₙ₋₁) · precisionₙ over thresholds", same: &["average_precision", "average_precision_score", "area_under_pr", "aucpr", "auc_pr", "auprc"], how: How::Ranks(Scan::average_precision), ..LARGER },
     Metric { name: "log_loss", tasks: &[Binary, Multiclass], usual: &[Binary, Multiclass], doc: "mean negative log-likelihood, probabilities clipped to [2⁻⁵², 1 − 2⁻⁵²]", same: &["binary_logloss", "multi_logloss", "mlogloss", "cross_entropy"], negated: &["neg_log_loss"], how: How::Sums(Sums::mean_loss), ..SMALLER },
     Metric { name: "brier", tasks: &[Binary], usual: &[Binary], doc: "mean squared difference of probability and class", same: &["brier_score", "brier_score_loss"], negated: &["neg_brier_score"], how: How::Sums(Sums::mean_square), ..SMALLER },
-    Metric { name: "accuracy", tasks: &[Binary], usual: &[Binary], doc: "share of rows whose class is right; a probability from 0.5 on is positive", same: &["acc", "accuracy_score"], how: How::Sums(Sums::accuracy), ..LARGER },
-    Metric { name: "precision", tasks: &[Binary], doc: "true positives among predicted positives", same: &["precision_score"], how: How::Sums(Sums::precision), ..LARGER },
-    Metric { name: "recall", tasks: &[Binary], doc: "true positives among positives", same: &["recall_score"], how: How::Sums(Sums::recall), ..LARGER },
-    Metric { name: "f1", tasks: &[Binary], usual: &[Binary], doc: "harmonic mean of precision and recall", same: &["f1_score"], how: How::Sums(Sums::f1), ..LARGER },
+    Metric { name: "accuracy", tasks: &[Binary], usual: &[Binary], doc: "share of rows whose class is right; a probability from the model's threshold on is positive, 0.5 unless one is chosen", same: &["acc", "accuracy_score"], how: How::Decisions(Decisions::accuracy), ..LARGER },
+    Metric { name: "precision", tasks: &[Binary], doc: "true positives among predicted positives", same: &["precision_score"], how: How::Decisions(Decisions::precision), ..LARGER },
+    Metric { name: "recall", tasks: &[Binary], doc: "true positives among positives", same: &["recall_score"], how: How::Decisions(Decisions::recall), ..LARGER },
+    Metric { name: "f1", tasks: &[Binary], usual: &[Binary], doc: "harmonic mean of precision and recall", same: &["f1_score"], how: How::Decisions(Decisions::f1), ..LARGER },
+    Metric { name: "balanced_accuracy", tasks: &[Binary], doc: "mean recall of the two classes", how: How::Decisions(Decisions::balanced_accuracy), ..LARGER },
+    Metric { name: "mcc", tasks: &[Binary], doc: "Matthews' correlation of class and prediction", same: &["matthews_corrcoef"], how: How::Decisions(Decisions::mcc), ..LARGER },
+    Metric { name: "false_positive_rate", tasks: &[Binary], doc: "false positives among negatives", same: &["fpr"], how: How::Decisions(Decisions::false_positive_rate), ..SMALLER },
+    Metric { name: "selection_rate", tasks: &[Binary], doc: "share of rows that are predicted positive", how: How::Decisions(Decisions::selection_rate), ..LARGER },
+    Metric { name: "calibration_error", tasks: &[Binary], doc: "mean distance of probability and share of positive rows, over ten bins of equal width", same: &["ece", "expected_calibration_error", "calibration"], how: How::Sums(Sums::calibration_error), ..SMALLER },
+    Metric { name: "ks", tasks: &[Binary, Anomaly], doc: "Kolmogorov-Smirnov: the largest distance of the distributions of scores of both classes", how: How::Tops(Tops::ks), ..LARGER },
+    Metric { name: "gains@1", tasks: &[Binary, Anomaly], doc: "share of the positive rows that are among so many percent of rows with the highest scores", how: How::Tops(Tops::gains::<1>), ..LARGER },
+    Metric { name: "gains@5", tasks: &[Binary, Anomaly], doc: "share of the positive rows that are among so many percent of rows with the highest scores", how: How::Tops(Tops::gains::<5>), ..LARGER },
+    Metric { name: "gains@10", tasks: &[Binary, Anomaly], doc: "share of the positive rows that are among so many percent of rows with the highest scores", how: How::Tops(Tops::gains::<10>), ..LARGER },
+    Metric { name: "gains@20", tasks: &[Binary, Anomaly], doc: "share of the positive rows that are among so many percent of rows with the highest scores", how: How::Tops(Tops::gains::<20>), ..LARGER },
+    Metric { name: "gains@50", tasks: &[Binary, Anomaly], doc: "share of the positive rows that are among so many percent of rows with the highest scores", how: How::Tops(Tops::gains::<50>), ..LARGER },
+    Metric { name: "lift@1", tasks: &[Binary, Anomaly], doc: "how many times as often rows are positive among so many percent with the highest scores", how: How::Tops(Tops::lift::<1>), ..LARGER },
+    Metric { name: "lift@5", tasks: &[Binary, Anomaly], doc: "how many times as often rows are positive among so many percent with the highest scores", how: How::Tops(Tops::lift::<5>), ..LARGER },
+    Metric { name: "lift@10", tasks: &[Binary, Anomaly], doc: "how many times as often rows are positive among so many percent with the highest scores", how: How::Tops(Tops::lift::<10>), ..LARGER },
+    Metric { name: "lift@20", tasks: &[Binary, Anomaly], doc: "how many times as often rows are positive among so many percent with the highest scores", how: How::Tops(Tops::lift::<20>), ..LARGER },
+    Metric { name: "lift@50", tasks: &[Binary, Anomaly], doc: "how many times as often rows are positive among so many percent with the highest scores", how: How::Tops(Tops::lift::<50>), ..LARGER },
 
     Metric { name: "rmse", tasks: &[Regression], usual: &[Regression], doc: "root of the mean squared error", same: &["root_mean_squared_error"], negated: &["neg_root_mean_squared_error"], how: How::Sums(Sums::root_mean_square), ..SMALLER },
     Metric { name: "mae", tasks: &[Regression], usual: &[Regression], doc: "mean absolute error", same: &["mean_absolute_error", "l1"], negated: &["neg_mean_absolute_error"], how: How::Sums(Sums::mean_absolute), ..SMALLER },
     Metric { name: "r2", tasks: &[Regression], usual: &[Regression], doc: "1 − Σ w·(y − f)² / Σ w·(y − ȳ)²", same: &["r2_score", "r_squared"], how: How::Sums(Sums::r2), ..LARGER },
     Metric { name: "mse", tasks: &[Regression], doc: "mean squared error", same: &["mean_squared_error", "l2"], negated: &["neg_mean_squared_error"], how: How::Sums(Sums::mean_square), ..SMALLER },
+    Metric { name: "wape", tasks: &[Regression], doc: "sum of absolute errors as a share of the sum of absolute targets", same: &["wmape"], how: How::Term(|_, y| y.abs(), TOO_LARGE, Sums::wape), ..SMALLER },
+    Metric { name: "mape", tasks: &[Regression], doc: "mean absolute error as a share of the target; 0.1 is 10 %", same: &["mean_absolute_percentage_error"], negated: &["neg_mean_absolute_percentage_error"], how: How::Term(losses::relative, "a target is 0; `wape` takes such rows", mean), ..SMALLER },
+    Metric { name: "rmsle", tasks: &[Regression], doc: "root of the mean squared error of ln(1 + y)", same: &["root_mean_squared_log_error"], negated: &["neg_root_mean_squared_log_error"], how: How::Term(losses::squared_log, "a target or a prediction is not above -1", |_, mean| Ok(mean.sqrt())), ..SMALLER },
+    Metric { name: "poisson_deviance", tasks: &[Regression], doc: "mean deviance of counts", same: &["mean_poisson_deviance"], negated: &["neg_mean_poisson_deviance"], how: How::Term(losses::poisson, NO_COUNT, mean), ..SMALLER },
+    Metric { name: "gamma_deviance", tasks: &[Regression], doc: "mean deviance of amounts above 0", same: &["mean_gamma_deviance"], negated: &["neg_mean_gamma_deviance"], how: How::Term(losses::gamma, "a target or a prediction is not above 0", mean), ..SMALLER },
+    Metric { name: "tweedie_deviance", tasks: &[Regression], doc: "mean deviance of amounts that may be 0, of the power 1.5", how: How::Term(losses::tweedie, NO_COUNT, mean), ..SMALLER },
+    Metric { name: "quantile_loss@1", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<1>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@5", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<5>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@10", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<10>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@20", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<20>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@25", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<25>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@50", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<50>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@75", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<75>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@80", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<80>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@90", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<90>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@95", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<95>, TOO_LARGE, mean), ..SMALLER },
+    Metric { name: "quantile_loss@99", tasks: &[Regression], doc: "mean pinball loss of the quantile of so many percent", how: How::Term(losses::pinball::<99>, TOO_LARGE, mean), ..SMALLER },
 
     Metric { name: "accuracy", tasks: &[Multiclass], usual: &[Multiclass], doc: "share of rows whose class is right; a row is predicted to be of its likeliest class, of equally likely ones the first", how: How::Classes(Table::accuracy), ..LARGER },
     Metric { name: "balanced_accuracy", tasks: &[Multiclass], usual: &[Multiclass], doc: "mean recall of the classes that have rows", same: &["balanced_accuracy_score"], how: How::Classes(Table::balanced_accuracy), ..LARGER },
@@ -88,27 +137,17 @@ const ROWS: &[Metric] = &[
     Metric { name: "recall_weighted", tasks: &[Multiclass], doc: "mean recall of the classes, weighted by their rows", same: &["weighted_recall"], how: How::Classes(|table| table.weighted(Table::recall)), ..LARGER },
     Metric { name: "auc_ovr", tasks: &[Multiclass], doc: "mean area of each class against all others; each class costs a pass over the scores", same: &["roc_auc_ovr"], how: How::Areas { weighted: false }, ..LARGER },
     Metric { name: "auc_ovr_weighted", tasks: &[Multiclass], doc: "the same, weighted by the classes' rows", same: &["roc_auc_ovr_weighted"], how: How::Areas { weighted: true }, ..LARGER },
+    Metric { name: "mcc", tasks: &[Multiclass], doc: "Matthews' correlation of classes and predictions", how: How::Classes(Table::mcc), ..LARGER },
+    Metric { name: "accuracy@2", tasks: &[Multiclass], doc: "share of rows whose class is among so many likeliest", same: &["top_2_accuracy"], how: How::Sums(|sums| sums.top(2)), ..LARGER },
+    Metric { name: "accuracy@3", tasks: &[Multiclass], doc: "share of rows whose class is among so many likeliest", same: &["top_3_accuracy"], how: How::Sums(|sums| sums.top(3)), ..LARGER },
+    Metric { name: "accuracy@5", tasks: &[Multiclass], doc: "share of rows whose class is among so many likeliest", same: &["top_5_accuracy"], how: How::Sums(|sums| sums.top(5)), ..LARGER },
 
     Metric { name: "silhouette", tasks: &[Cluster], usual: &[Cluster], doc: "mean of (b − a) / max(a, b): a row's mean squared distance to the rows of its cluster, and to those of the next one", same: &["silhouette_score"], how: How::Clusters, ..LARGER },
     Metric { name: "sse", tasks: &[Cluster], usual: &[Cluster], doc: "sum of squared distances to the centres, weighted", same: &["inertia", "wssse", "training_cost"], how: How::Clusters, ..SMALLER },
 ];
 
 /// Metrics that are reserved and do not work yet.
-pub const LATER: &[&str] = &[
-    "auc_ovo",
-    "mcc",
-    "ks",
-    "lift",
-    "gains",
-    "calibration",
-    "mape",
-    "rmsle",
-    "deviance",
-    "quantile_loss",
-    "confusion",
-    "median_absolute_error",
-    "explained_variance",
-];
+pub const LATER: &[&str] = &["auc_ovo", "confusion", "median_absolute_error", "explained_variance"];
 
 /// A metric of queries.
 pub(super) const fn of_queries(name: &'static str, usual: bool, doc: &'static str, metric: QueryMetric) -> Metric {
@@ -183,9 +222,14 @@ impl Metric {
         Err(LearnError::param("metrics", message).hint(format!("use one of: {}", instead(task, name).join(", "))))
     }
 
+    /// How it follows from decisions, if it depends on a threshold.
+    pub fn of_decisions(&self) -> Option<fn(&Decisions) -> Outcome> {
+        if let How::Decisions(of) = self.how { Some(of) } else { None }
+    }
+
     /// Whether rows must be ordered by their scores.
     pub(super) fn is_ranked(&self) -> bool {
-        matches!(self.how, How::Ranks(_) | How::Areas { .. })
+        matches!(self.how, How::Ranks(_) | How::Tops(_) | How::Areas { .. })
     }
 }
 
@@ -220,7 +264,8 @@ mod tests {
         assert_eq!(parse(Task::Binary, "areaUnderROC"), Ok("auc"));
         let negated = "metrics: `neg_log_loss` is `log_loss` here, without the minus sign";
         assert_eq!(parse(Task::Binary, "neg_log_loss"), Err(negated.into()));
-        let known = "use one of: rmse, mae, r2, mse";
+        let known = format!("use one of: {}", known(Task::Regression).join(", "));
+        assert!(known.starts_with("use one of: rmse, mae, r2, mse"));
         let other = format!("metrics: `auc` is not a metric of task regression; {known}");
         assert_eq!(parse(Task::Regression, "auc"), Err(other));
         assert_eq!(parse(Task::Regression, "map"), Err(format!("metrics: `map` is not a metric of task regression; {known}")));

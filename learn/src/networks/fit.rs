@@ -546,6 +546,7 @@ impl Algorithm for Mlp {
             parameters: begun.learner.weights,
         };
         Ok(Fitted {
+            expected: Vec::new(),
             model: Model::Network(model),
             iterations: begun.epoch,
             converged: true,

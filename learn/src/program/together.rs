@@ -32,7 +32,8 @@ struct Params {
 struct PartParams {
     name: String,
     params: Value,
-    columns: usize,
+    /// Absent: all.
+    columns: Option<usize>,
 }
 
 struct Part {
@@ -52,7 +53,7 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
     let Params { parts } = crate::statistics::params(spec)?;
     let (mut all, mut start) = (Vec::new(), 0);
     for part in parts {
-        let columns = start..start + part.columns;
+        let columns = part.columns.map_or(0..spec.schema.features.len(), |columns| start..start + columns);
         let features = spec.schema.features.get(columns.clone());
         let features = features.ok_or_else(|| LearnError::param(NAME, "the parts have more columns than the shards"))?;
         let schema = Schema { features: features.to_vec(), classes: spec.schema.classes.clone() };

@@ -9,16 +9,15 @@ use crate::algorithm::{LearnError, Merge};
 use crate::kernels::Design;
 use crate::model::{Model, Score, Task, likeliest};
 use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard, Schema, Shared};
+use crate::shard::{EncodedShard, Schema, Segment};
 
-/// Probability from which a row is predicted to be of the positive class.
-const THRESHOLD: f64 = 0.5;
 /// Scores that all drawn rows have together, at most: with many classes fewer rows are drawn.
 const SCORES: u64 = 1 << 20;
 
 /// A model whose predictions are described.
 pub(crate) struct Predictions {
     task: Task,
+    cut: f64,
     outputs: usize,
     model: Box<dyn Score>,
     schema: Schema,
@@ -49,7 +48,14 @@ impl Merge for Predicted {
 impl Predictions {
     /// Predictions of a model that was checked against the schema.
     pub(crate) fn new(model: &Model, schema: Schema, draw: Draw) -> Self {
-        Self { task: model.task(), outputs: model.outputs(&schema).max(1), model: model.open(&schema), schema, draw }
+        Self {
+            task: model.task(),
+            cut: model.cut(),
+            outputs: model.outputs(&schema).max(1),
+            model: model.open(&schema),
+            schema,
+            draw,
+        }
     }
 
     /// Rows that are drawn of all.
@@ -61,7 +67,7 @@ impl Predictions {
         match (self.task, scores) {
             (Task::Regression | Task::Ranking | Task::Anomaly, _) => None,
             _ if scores.iter().any(|score| score.is_nan()) => None,
-            (Task::Binary, scores) => Some(u32::from(scores[0] >= THRESHOLD)),
+            (Task::Binary, scores) => Some(u32::from(scores[0] >= self.cut)),
             (Task::Multiclass, scores) => Some(likeliest(scores) as u32),
             (Task::Cluster, scores) => Some(scores[0] as u32),
         }
@@ -91,7 +97,7 @@ impl SinglePass for Predictions {
         if rows.is_empty() || !offsets || Design::new(&self.schema, shard, 0..shard.rows).is_err() {
             return None;
         }
-        let scores = self.model.predict(&picked(shard, &rows), 0..rows.len());
+        let scores = self.model.predict(&shard.picked(&rows, Segment::Train), 0..rows.len());
         let outputs = self.outputs;
         let mut classes: Vec<u32> = scores.chunks_exact(outputs).filter_map(|row| self.class_of(row)).collect();
         classes.sort_unstable();
@@ -121,44 +127,6 @@ impl SinglePass for Predictions {
                 ColumnProfile { exact, ..column }
             });
         Ok(predicted.into_iter().chain(numbers).collect())
-    }
-}
-
-/// Some rows of a shard as one of their own, with what a model reads.
-fn picked(shard: &EncodedShard, rows: &[usize]) -> EncodedShard {
-    fn of<T: Copy>(values: &Shared<T>, rows: &[usize]) -> Shared<T> {
-        rows.iter().map(|row| values[*row]).collect()
-    }
-    fn sparse<T: Copy>(offsets: &[u32], entries: &[T], rows: &[usize]) -> (Shared<u32>, Shared<T>) {
-        let (mut ends, mut own) = (vec![0], Vec::new());
-        for row in rows {
-            own.extend_from_slice(&entries[offsets[*row] as usize..offsets[row + 1] as usize]);
-            ends.push(own.len() as u32);
-        }
-        (ends.into(), own.into())
-    }
-    let column = |column: &Column| match column {
-        Column::F32(values) => Column::F32(of(values, rows)),
-        Column::F64(values) => Column::F64(of(values, rows)),
-        Column::Code(codes) => Column::Code(of(codes, rows)),
-        Column::Bytes { codes, values } => Column::Bytes { codes: of(codes, rows), values: values.clone() },
-        Column::Sparse { offsets, entries } => {
-            let (offsets, entries) = sparse(offsets, entries, rows);
-            Column::Sparse { offsets, entries }
-        }
-        Column::Packed { offsets, entries } => {
-            let (offsets, entries) = sparse(offsets, entries, rows);
-            Column::Packed { offsets, entries }
-        }
-    };
-    let end = rows.len();
-    EncodedShard {
-        index: shard.index,
-        rows: end,
-        bounds: [0, end, end, end],
-        columns: shard.columns.iter().map(column).collect(),
-        offset: shard.offset.as_ref().map(|offsets| of(offsets, rows)),
-        ..EncodedShard::default()
     }
 }
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 use sheaf_learn::kernels::Level;
+use sheaf_learn::metrics::assess::Assessment;
 use sheaf_learn::model::Task;
 use sheaf_learn::program::{Program, ProgramSpec, run, together};
 use sheaf_learn::registry::{ALGORITHMS, Entry, Kind};
@@ -153,6 +154,12 @@ pub fn each_case(check: impl Fn(&Case)) {
     each_spec(|_| true, |spec| check(&Case::Of(spec.clone())));
     check(&Case::Of(statistics()[0].clone()));
     check(&Case::Sums);
+    let dense = Schema { features: schema().features[..8].to_vec(), ..schema() };
+    let of = |name: &str, params: Value| Case::Of(ProgramSpec { name: name.into(), params, schema: dense.clone() });
+    check(&of("penalties", json!({"algorithm": "logistic_regression", "each": [{"l2": 1e-4}, {"l2": 0.1}, {"l1": 0.01}]})));
+    let model = serde_json::from_value(json!({"linear": {"task": "binary", "intercept": 0.1, "coefficients": [1.0, -0.5]}}));
+    let asked = Assessment::of(Task::Binary, vec![model.unwrap(); 2], 2, Segment::Test, vec!["ks".into(), "brier".into()]);
+    check(&of("assess", json!(Assessment { lots: Some(7), replicates: 3, ..asked })));
 }
 
 pub fn each_spec(filter: impl Fn(&Entry) -> bool, check: impl Fn(&ProgramSpec)) {

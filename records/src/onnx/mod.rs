@@ -7,6 +7,7 @@
 //! a second input `offset`. Numbers come out as `prediction`, classes as `label` and `probabilities`.
 //! The bytes are a function of the model alone.
 
+mod calibration;
 mod graph;
 mod linear;
 mod network;
@@ -30,8 +31,6 @@ const IR_VERSION: i64 = 8;
 const OPERATORS: i64 = 17;
 /// Version of those of machine learning.
 const ML_OPERATORS: i64 = 3;
-/// Probability from which a row is of the positive class.
-const THRESHOLD: f64 = sheaf_dataflow::score::THRESHOLD;
 
 /// Why a model cannot be exported: what, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,17 +63,17 @@ pub fn export(artifact: &Artifact) -> Result<Vec<u8>, ExportError> {
     let schema = &artifact.pipeline.schema;
     artifact.model.check(schema).map_err(|e| ExportError(e.to_string()))?;
     let mut graph = Graph::default();
-    let elements = match artifact.model {
+    let elements = match artifact.model.bare() {
         Model::Linear(_) | Model::Softmax(_) | Model::Network(_) => element::DOUBLE,
         _ => element::FLOAT,
     };
     let doc = "numbers as they are, categories as their code, NaN where missing; columns in the order of `sheaf.features`";
-    let given = match &artifact.model {
+    let given = match artifact.model.bare() {
         Model::Trees(model) if trees::is_wide(model) => element::DOUBLE,
         _ => elements,
     };
     let features = graph.input("features", given, schema.features.len(), doc);
-    let scores = match &artifact.model {
+    let scores = match artifact.model.bare() {
         Model::Linear(model) => linear::margins(&mut graph, &[(model.intercept, &model.coefficients)], schema, &features)?,
         Model::Softmax(model) => {
             let functions = model.intercepts.iter().zip(&model.coefficients).map(|(intercept, own)| (*intercept, &own[..]));
@@ -83,6 +82,7 @@ pub fn export(artifact: &Artifact) -> Result<Vec<u8>, ExportError> {
         Model::Trees(model) => trees::scores(&mut graph, model, schema, &features)?,
         Model::Isolation(model) => trees::scores(&mut graph, &model.forest, schema, &features)?,
         Model::Network(model) => network::scores(&mut graph, model, schema, &features)?,
+        Model::Decided(_) => return Err(ExportError("it is damaged: it has two thresholds".into())),
         Model::Clusters(_) => return Err(ExportError("clusters have no form there; `sheaf predict` scores rows by them".into())),
     };
     let scores = with_offset(&mut graph, artifact, elements, scores);
@@ -108,9 +108,9 @@ fn with_offset(graph: &mut Graph, artifact: &Artifact, elements: i32, scores: Na
 
 /// From scores to what is predicted.
 fn outputs(graph: &mut Graph, model: &Model, schema: &Schema, elements: i32, scores: &Name) -> Result<(), ExportError> {
-    let link = match model {
+    let link = match model.bare() {
         Model::Linear(model) if model.task == Task::Binary => Link::Logistic,
-        Model::Linear(_) | Model::Clusters(_) => Link::Identity,
+        Model::Linear(_) | Model::Clusters(_) | Model::Decided(_) => Link::Identity,
         Model::Softmax(_) => Link::Softmax,
         Model::Trees(model) => model.link,
         Model::Network(model) => model.link(),
@@ -122,7 +122,8 @@ fn outputs(graph: &mut Graph, model: &Model, schema: &Schema, elements: i32, sco
     match model.task() {
         Task::Binary => {
             let probability = linked(graph, link, elements, scores, 1, "probability");
-            two_classes(graph, schema, elements, &probability)
+            let probability = calibration::of(graph, model, elements, probability);
+            two_classes(graph, schema, elements, &probability, model.cut())
         }
         Task::Multiclass => {
             linked(graph, link, elements, scores, schema.classes.len(), "probabilities");
@@ -187,15 +188,15 @@ fn linked(graph: &mut Graph, link: Link, elements: i32, scores: &Name, outputs: 
     }
 }
 
-/// `probabilities` of both classes and `label`: the positive one from probability ½ on.
-fn two_classes(graph: &mut Graph, schema: &Schema, elements: i32, probability: &Name) -> Result<(), ExportError> {
+/// `probabilities` of both classes and `label`: the positive one from `cut` on.
+fn two_classes(graph: &mut Graph, schema: &Schema, elements: i32, probability: &Name, cut: f64) -> Result<(), ExportError> {
     if schema.classes.len() != 2 {
         return Err(ExportError(format!("it predicts two classes, its schema names {}", schema.classes.len())));
     }
     let one = graph.numbers("one", elements, &[1], &[1.0]);
     let other = graph.node("Sub", &[&one, probability], Vec::new(), "other_probability");
     graph.node("Concat", &[&other, probability], vec![int("axis", 1)], "probabilities");
-    let half = graph.numbers("half", elements, &[1], &[THRESHOLD]);
+    let half = graph.numbers("half", elements, &[1], &[cut]);
     let positive = graph.node("GreaterOrEqual", &[probability, &half], Vec::new(), "positive");
     let number = graph.node("Cast", &[&positive], vec![int("to", i64::from(element::INT64))], "number");
     let axes = graph.integers("label_axis", &[1], vec![1]);

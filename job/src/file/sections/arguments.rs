@@ -89,7 +89,7 @@ fn key(reader: &mut Reader<'_>, owner: &Owner, rows: &'static [Param], entry: &E
 }
 
 /// The value of a key, if it lies in its range.
-fn value(reader: &mut Reader<'_>, row: &Param, node: &Node, at: &str) -> Option<Value> {
+pub fn value(reader: &mut Reader<'_>, row: &Param, node: &Node, at: &str) -> Option<Value> {
     match row.range {
         Range::Columns => patterns(reader, node, at),
         Range::Text(_) => reader.name(node, at).map(Value::from),

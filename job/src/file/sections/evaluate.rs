@@ -1,4 +1,4 @@
-//! `evaluate`: metrics and limits.
+//! `evaluate`: metrics and measures of one's own. Its other keys are read in `decisions`, `scrutiny` and `limits`.
 
 use std::collections::BTreeMap;
 
@@ -7,42 +7,36 @@ use sheaf_learn::metrics::{self, Metric};
 use sheaf_learn::registry::Entry as Learner;
 use sheaf_learn::task::Task;
 
-use crate::{Evaluate, FOLDS, Limit};
+use super::{decisions, limits, scrutiny};
+use crate::Evaluate;
 
-use crate::file::read::{Fields, Grammar, Reader, join};
+use crate::file::read::{Grammar, Reader, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
 
 const SEGMENTS: &[&str] = &["train", "validation", "test"];
 
-/// What limits may name: segments, and the means over folds.
-const LIMITED: &[&str] = &["train", "validation", "test", FOLDS];
-
 const EVALUATE: Grammar = Grammar {
     what: "`evaluate`",
-    keys: &["metrics", "segments", "limits"],
+    keys: &["metrics", "segments", "calibrate", "threshold", "slices", "fairness", "confidence", "explain", "limits"],
     hidden: &[],
-    later: &["threshold", "slices", "fairness", "confidence", "explain"],
+    later: &[],
     peers: &[
         ("metric", "write `metrics`"),
         ("scoring", "write `metrics`"),
         ("thresholds", "write `limits: {test.auc: {min: …}}`"),
+        ("calibration", "write `calibrate`"),
+        ("intervals", "write `confidence: 0.95`"),
+        ("bootstrap", "write `confidence: 0.95`"),
+        ("importance", "write `explain: true`"),
         ("on", "write `segments`"),
         ("splits", "write `segments`"),
         ("gates", "write `limits: {test.auc: {min: …}}`"),
     ],
 };
 
-const LIMIT: Grammar = Grammar {
-    what: "a limit",
-    keys: &["min", "max"],
-    hidden: &[],
-    later: &["not_below", "not_above"],
-    peers: &[("at_least", "write `min`"), ("at_most", "write `max`"), ("ge", "write `min`"), ("le", "write `max`")],
-};
-
 /// Every metric of every task, once.
-fn all_metrics() -> Vec<&'static str> {
+pub(super) fn all_metrics() -> Vec<&'static str> {
     let mut all: Vec<&str> = Vec::new();
     for metric in metrics::all() {
         if !all.contains(&metric.name) {
@@ -55,10 +49,18 @@ fn all_metrics() -> Vec<&'static str> {
 /// Reads the section.
 pub fn read(reader: &mut Reader<'_>, node: &Node) -> Evaluate {
     let Some(fields) = reader.fields(node, "evaluate", &EVALUATE) else { return Evaluate::default() };
-    let metrics = fields.get("metrics").map(|n| metric_names(reader, n)).unwrap_or_default();
-    let segments = fields.get("segments").map(|n| segment_names(reader, n)).unwrap_or_default();
-    let limits = fields.get("limits").map(|n| limits(reader, n)).unwrap_or_default();
-    let evaluate = Evaluate { metrics, segments, limits };
+    let mut evaluate = Evaluate::default();
+    if let Some(node) = fields.get("metrics") {
+        metric_names(reader, node, &mut evaluate);
+    }
+    evaluate.segments = fields.get("segments").map(|n| segment_names(reader, n)).unwrap_or_default();
+    evaluate.calibrate = fields.get("calibrate").and_then(|n| decisions::calibrate(reader, n));
+    evaluate.threshold = fields.get("threshold").and_then(|n| decisions::threshold(reader, n, &evaluate));
+    evaluate.slices = fields.get("slices").map(|n| scrutiny::slices(reader, n, "evaluate.slices")).unwrap_or_default();
+    evaluate.fairness = fields.get("fairness").and_then(|n| scrutiny::fairness(reader, n));
+    evaluate.confidence = fields.get("confidence").and_then(|n| scrutiny::confidence(reader, n));
+    evaluate.explain = fields.get("explain").and_then(|n| scrutiny::explain(reader, n));
+    evaluate.limits = fields.get("limits").map(|n| limits::read(reader, n, &evaluate)).unwrap_or_default();
     for (i, limit) in evaluate.limits.iter().enumerate().filter(|(_, limit)| !evaluate.measures(&limit.segment)) {
         let at = format!("evaluate.limits[{i}]");
         let place = reader.spans.get(&at).unwrap_or_default();
@@ -80,23 +82,49 @@ fn segment_names(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
     names
 }
 
-fn metric_names(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
-    let at = "evaluate.metrics";
-    let Some(names) = reader.names(node, at) else { return Vec::new() };
-    let items = reader.items(node, at);
-    let mut read: Vec<String> = Vec::new();
-    for (name, (at, item)) in names.iter().zip(&items) {
-        let place = reader.place(at, item);
-        match metric(reader, name, place, at) {
-            Some(ours) if read.contains(&ours) => drop(reader.error(place, at, format!("`{ours}` is given twice"))),
-            found => read.extend(found),
+/// Names of metrics, and maps with measures of one's own.
+fn metric_names(reader: &mut Reader<'_>, node: &Node, evaluate: &mut Evaluate) {
+    let items = reader.items(node, "evaluate.metrics");
+    if items.is_empty() {
+        reader.error_at("evaluate.metrics", "`evaluate.metrics` is empty").help("name at least one, or remove the key");
+    }
+    for (at, item) in items {
+        if let Yaml::Map(_) = item.value {
+            let entries = reader.entries(item, "evaluate.metrics").unwrap_or_default();
+            entries.iter().filter(|entry| !entry.value.is_null()).for_each(|entry| own(reader, entry, evaluate));
+            continue;
+        }
+        let place = reader.place(&at, item);
+        // Later errors count the names alone.
+        reader.spans.insert(format!("evaluate.metrics[{}]", evaluate.metrics.len()), place);
+        match reader.name(item, &at).and_then(|name| metric(reader, &name, place, &at)) {
+            Some(ours) if evaluate.metrics.contains(&ours) => drop(reader.error(place, &at, format!("`{ours}` is given twice"))),
+            found => evaluate.metrics.extend(found),
         }
     }
-    read
+}
+
+fn own(reader: &mut Reader<'_>, entry: &Entry, evaluate: &mut Evaluate) {
+    let (name, at) = (&entry.key, join("evaluate.metrics", &entry.key));
+    if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || c == '_') {
+        reader
+            .error(entry.place, &at, format!("`{}` cannot name a measure", shorten(name)))
+            .help("use letters, digits and underscores");
+    } else if !evaluate.is_built_in(name) || all_metrics().contains(&metrics::canonical_name(name)) {
+        reader.error(entry.place, &at, format!("there is a measure `{name}` already")).help("give yours another name");
+    } else if let Some(sql) = reader.sql(&entry.value, &at) {
+        evaluate.own.insert(name.clone(), sql);
+    }
+}
+
+/// The metric, or the measure of one's own, that a value names.
+pub(super) fn named(reader: &mut Reader<'_>, node: &Node, at: &str, evaluate: &Evaluate) -> Option<String> {
+    let (name, place) = (reader.name(node, at)?, reader.place(at, node));
+    if evaluate.own.contains_key(&name) { Some(name) } else { metric(reader, &name, place, at) }
 }
 
 /// Our name of a metric.
-fn metric(reader: &mut Reader<'_>, name: &str, place: crate::file::Place, at: &str) -> Option<String> {
+pub(super) fn metric(reader: &mut Reader<'_>, name: &str, place: crate::file::Place, at: &str) -> Option<String> {
     let known = all_metrics();
     if known.contains(&name) {
         return Some(name.to_owned());
@@ -113,13 +141,21 @@ fn metric(reader: &mut Reader<'_>, name: &str, place: crate::file::Place, at: &s
     // `f1_score(average="macro")` is meant as it is called there.
     let called = name.split('(').next().unwrap_or(name).trim();
     let ours = metrics::canonical_name(called);
+    let kinds: Vec<&str> = known.iter().copied().filter(|known| is_kind_of(known, called)).collect();
     let hint = match metrics::negated(called) {
         Some(metric) => format!("write `{}`: it has no minus sign here, so that a limit is a `max` and not a `min`", metric.name),
         None if known.contains(&ours) => written(ours),
+        None if !kinds.is_empty() => format!("write one of: {}", kinds.join(", ")),
         None => did_you_mean(name, &known),
     };
     reader.error(place, at, format!("`{}` is not a metric", shorten(name))).help(hint);
     None
+}
+
+/// `lift@10` of `lift` and `lift@7`, `gamma_deviance` of `deviance`.
+fn is_kind_of(known: &str, name: &str) -> bool {
+    let family = name.split('@').next().unwrap_or(name);
+    known.starts_with(&format!("{family}@")) || known.ends_with(&format!("_{family}"))
 }
 
 /// Averages over many classes of a metric of two.
@@ -140,87 +176,12 @@ fn written(ours: &str) -> String {
     }
 }
 
-fn limits(reader: &mut Reader<'_>, node: &Node) -> Vec<Limit> {
-    let at = "evaluate.limits";
-    let Some(entries) = reader.entries(node, at) else { return Vec::new() };
-    let mut read = Vec::new();
-    for entry in entries.iter().filter(|e| !e.value.is_null()) {
-        let path = join(at, &entry.key);
-        if let Some(limit) = limit(reader, entry, &path) {
-            if let Some(place) = reader.spans.get(&path) {
-                reader.spans.insert(format!("{at}[{}]", read.len()), place);
-            }
-            read.push(limit);
-        }
-    }
-    read
-}
-
-fn limit(reader: &mut Reader<'_>, entry: &Entry, at: &str) -> Option<Limit> {
-    let subject = subject(reader, entry, at);
-    if let Yaml::Scalar { text, .. } = &entry.value.value {
-        let hint = format!("write `{}: {{min: {}}}`, or `max`", shorten(&entry.key), shorten(text));
-        reader.expected(&entry.value, at, "a map with `min`, `max` or both").help(hint);
-        return None;
-    }
-    let fields = reader.fields(&entry.value, at, &LIMIT)?;
-    let (min_node, max_node) = (fields.get("min"), fields.get("max"));
-    let min = min_node.and_then(|n| reader.number(n, &fields.at("min")));
-    let max = max_node.and_then(|n| reader.number(n, &fields.at("max")));
-    if min.is_some() != min_node.is_some() || max.is_some() != max_node.is_some() {
-        return None;
-    }
-    let good = bounds(reader, &fields, min, max);
-    let (segment, metric) = subject?;
-    good.then_some(Limit { segment, metric, min, max })
-}
-
-/// At least one bound, and not crossed.
-fn bounds(reader: &mut Reader<'_>, fields: &Fields<'_>, min: Option<f64>, max: Option<f64>) -> bool {
-    match (min, max) {
-        (None, None) => {
-            if !fields.refused {
-                let message = format!("`{}` has no bound", fields.path);
-                reader.error(fields.place, &fields.path, message).help("give `min`, `max` or both");
-            }
-            false
-        }
-        (Some(min), Some(max)) if min > max => {
-            let message = format!("`{}`: min {min} is above max {max}", fields.path);
-            reader.error(fields.place, &fields.path, message);
-            false
-        }
-        _ => true,
-    }
-}
-
-/// Segment and metric of `test.pr_auc`.
-fn subject(reader: &mut Reader<'_>, entry: &Entry, at: &str) -> Option<(String, String)> {
-    let key = entry.key.as_str();
-    if key.contains('[') {
-        reader.not_yet(entry.place, at, "a limit per slice (`part.metric[column]`)");
-        return None;
-    }
-    let Some((segment, metric)) = key.split_once('.') else {
-        let hint = if all_metrics().contains(&key) { format!("write `test.{key}`") } else { "write `test.auc`".to_owned() };
-        reader.error(entry.place, at, format!("`{}` does not name a segment and a metric", shorten(key))).help(hint);
-        return None;
-    };
-    let segment_known = LIMITED.contains(&segment);
-    if !segment_known {
-        let hint = did_you_mean(segment, LIMITED);
-        reader.error(entry.place, at, format!("`{}` is not a segment", shorten(segment))).help(hint);
-    }
-    let metric = self::metric(reader, metric, entry.place, at)?;
-    segment_known.then(|| (segment.to_owned(), metric))
-}
-
 /// Metrics and limits that the task of what is trained does not have.
 pub fn fit_task(reader: &mut Reader<'_>, evaluate: &Evaluate, learner: &Learner, params: &BTreeMap<String, Value>) {
     let Some(task) = (learner.task)(params) else { return };
     let named = evaluate.metrics.iter().enumerate().map(|(i, m)| (format!("evaluate.metrics[{i}]"), m));
     let limited = evaluate.limits.iter().enumerate().map(|(i, l)| (format!("evaluate.limits[{i}]"), &l.metric));
-    for (at, metric) in named.chain(limited) {
+    for (at, metric) in named.chain(limited).filter(|(_, metric)| evaluate.is_built_in(metric)) {
         if Metric::parse(task, metric).is_err() {
             let place = reader.spans.nearest(&at).unwrap_or_default();
             let own = metrics::instead(task, metric);
@@ -232,29 +193,27 @@ pub fn fit_task(reader: &mut Reader<'_>, evaluate: &Evaluate, learner: &Learner,
 
 /// JSON Schema of the section.
 pub fn schema() -> Value {
-    let subject = format!("^({})\\.({})$", LIMITED.join("|"), all_metrics().join("|"));
+    let own = json!({"type": "object", "additionalProperties": {"type": "string"}, "description": "Measures of one's own: SQL over the predictions"});
     json!({
         "type": "object",
         "additionalProperties": false,
         "properties": {
             "metrics": {"oneOf": [
                 {"enum": all_metrics()},
-                {"type": "array", "items": {"enum": all_metrics()}, "minItems": 1, "uniqueItems": true}
+                {"type": "array", "items": {"oneOf": [{"enum": all_metrics()}, own]}, "minItems": 1, "uniqueItems": true},
+                own
             ]},
             "segments": {"oneOf": [
                 {"enum": SEGMENTS},
                 {"type": "array", "items": {"enum": SEGMENTS}, "minItems": 1, "uniqueItems": true}
             ]},
-            "limits": {
-                "type": "object",
-                "propertyNames": {"pattern": subject},
-                "additionalProperties": {
-                    "type": "object",
-                    "minProperties": 1,
-                    "additionalProperties": false,
-                    "properties": {"min": {"type": "number"}, "max": {"type": "number"}}
-                }
-            }
+            "calibrate": {"enum": decisions::CALIBRATIONS},
+            "threshold": decisions::schema(),
+            "slices": scrutiny::slices_schema(),
+            "fairness": scrutiny::fairness_schema(),
+            "confidence": scrutiny::confidence_schema(),
+            "explain": scrutiny::explain_schema(),
+            "limits": limits::schema()
         }
     })
 }

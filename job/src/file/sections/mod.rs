@@ -4,15 +4,20 @@ mod arguments;
 pub mod checks;
 pub mod columns;
 pub mod csv;
+mod decisions;
 pub mod evaluate;
 pub mod features;
 pub mod history;
+mod limits;
 pub mod predict;
 pub mod publish;
+mod scrutiny;
+mod space;
 pub mod split;
 pub mod steps;
 pub mod tables;
 pub mod train;
+pub mod tune;
 
 use serde_json::{Value, json};
 use sheaf_learn::parameter::Range;
@@ -31,10 +36,10 @@ pub const JOB: Grammar = Grammar {
     what: "a job",
     keys: &[
         "version", "name", "seed", "params", "model", "tables", "history", "prepare", "columns", "checks", "split", "features",
-        "train", "evaluate", "publish", "predict", "write",
+        "train", "tune", "evaluate", "publish", "predict", "write",
     ],
     hidden: &["shard_rows"],
-    later: &["tune", "monitor"],
+    later: &["monitor"],
     peers: &[
         ("random_state", "write `seed`"),
         ("random_seed", "write `seed`"),
@@ -58,6 +63,8 @@ pub const JOB: Grammar = Grammar {
         ("expectations", "write `checks`"),
         ("algorithm", "write `train: {algorithm: …}`"),
         ("estimator", "write `train: {algorithm: …}`"),
+        ("param_grid", "write `tune: {space: …}`"),
+        ("search", "write `tune: {search: …}`"),
         ("metrics", "write `evaluate: {metrics: […]}`"),
         ("score", "write `predict: {to: …}`"),
         ("scoring", "write `predict: {to: …}`"),
@@ -100,7 +107,7 @@ pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
     let checks = fields.get("checks").map(|n| checks::read(reader, n)).unwrap_or_default();
     let split = fields.get("split").and_then(|n| split::read(reader, n, &mut columns, &mut tables));
     let features = fields.get("features").map(|n| features::read(reader, n)).unwrap_or_default();
-    let train = fields.get("train").and_then(|n| train::read(reader, n, &mut columns));
+    let learners = fields.get("train").map(|n| train::read(reader, n, &mut columns)).unwrap_or_default();
     let evaluate = fields.get("evaluate").map(|n| evaluate::read(reader, n)).unwrap_or_default();
     let publish = fields.get("publish").and_then(|n| publish::read(reader, n));
     let predict = fields.get("predict").and_then(|n| predict::read(reader, n));
@@ -118,13 +125,15 @@ pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
         checks,
         split,
         features,
-        train,
+        train: learners.first().cloned(),
+        tune: None,
         evaluate,
         publish,
         predict,
         write,
         shard_rows: shard_rows.and_then(|r| u32::try_from(r).ok()),
     };
+    tune::read(reader, fields.get("tune"), learners, &mut job);
     checks::by_itself(reader, &mut job);
     split::tell_leaks(reader, &job);
     if reader.diagnostics.is_empty() {
@@ -163,6 +172,8 @@ fn required_name(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<String>
 fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
     let at = |key: &str| fields.entry(key).map(|e| e.place).unwrap_or_default();
     predict::whole(reader, fields, job);
+    decisions::whole(reader, job);
+    limits::whole(reader, job);
     if job.model.is_some() {
         return;
     }
@@ -250,6 +261,7 @@ pub fn schema() -> Value {
             "split": split::schema(),
             "features": features::schema(),
             "train": train::schema(),
+            "tune": tune::schema(),
             "evaluate": evaluate::schema(),
             "publish": publish::schema(),
             "predict": predict::schema(),

@@ -217,7 +217,7 @@ fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Tabl
     }
     reader.spans.insert(join("tables", VIEW.0), fields.place);
     tables.push(Table::view(VIEW.0, parts.join("\nUNION ALL BY NAME\n")));
-    Some(Split::Column { column: VIEW.1.to_owned(), train: None, validation: None, test: None })
+    Some(Split::Column { column: VIEW.1.to_owned(), train: None, validation: None, test: None, joined: false })
 }
 
 fn folds(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
@@ -314,7 +314,7 @@ fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
         reader.error(fields.place, "split", message).help("train, validation and test need different values");
         return None;
     }
-    Some(Split::Column { column, train, validation, test })
+    Some(Split::Column { column, train, validation, test, joined: false })
 }
 
 /// Tells of an entity that has rows at several times, which a random split puts on both sides.

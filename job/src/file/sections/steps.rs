@@ -47,6 +47,7 @@ pub fn read(reader: &mut Reader<'_>, step: &'static Step, node: &Node, at: &str)
         Takes::Keys(rows, keep) => {
             let owner = Owner { name: step.name, foreign: FOREIGN, later: LATER };
             let args = arguments(reader, &owner, rows, node, at)?;
+            reader.steps.insert(at.to_owned(), args.clone());
             match keep(args) {
                 Ok(kept) => Some(kept),
                 Err((key, message, hint)) => {

@@ -21,13 +21,16 @@ fn algorithms() -> Vec<&'static str> {
     registry::learners().map(|e| e.name).collect()
 }
 
-/// Reads the section. Its short forms of `target` and `weight` go into the roles.
-pub fn read(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Option<Train> {
-    if let Yaml::List(_) = node.value {
-        let place = reader.place("train", node);
-        reader.not_yet(place, "train", "`train` with several candidates").help("train one: `train: {algorithm: …}`");
-        return None;
+/// Reads the section: one learner, or several that compete. Its short forms of `target` and `weight` go into the roles.
+pub fn read(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Vec<Train> {
+    let items = reader.items(node, "train");
+    if items.is_empty() {
+        reader.error_at("train", "`train` is empty").help("write `train: {algorithm: …}`");
     }
+    items.into_iter().filter_map(|(_, item)| one(reader, item, roles)).collect()
+}
+
+fn one(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Option<Train> {
     let entries = reader.entries(node, "train")?;
     let before = reader.diagnostics.len();
     let algorithm = entries.iter().find(|e| e.key == "algorithm" && !e.value.is_null());
@@ -127,7 +130,7 @@ fn parameter(
 }
 
 /// The parameter that a key means.
-fn named(reader: &mut Reader<'_>, entry: &Entry, learner: &Learner, at: &str) -> Option<&'static Param> {
+pub fn named(reader: &mut Reader<'_>, entry: &Entry, learner: &Learner, at: &str) -> Option<&'static Param> {
     let key = shorten(&entry.key);
     match learner.named(&entry.key) {
         Named::Param(param) => return Some(param),
@@ -201,7 +204,9 @@ pub fn schema() -> Value {
         })
     };
     json!({
-        "type": "object",
+        // Of a list, each item is such a map.
+        "type": ["object", "array"],
+        "items": {"$ref": "#/properties/train"},
         "required": ["algorithm"],
         "description": "The algorithm, and beside it its own parameters",
         "properties": {

@@ -73,11 +73,11 @@ fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
         let found = step(node, &values)?;
         values.extend(node.output.iter().cloned().zip(found));
     }
-    let ends = graph.output.iter().filter_map(|output| match values.get(&output.name) {
+    let mut ends = graph.output.iter().filter_map(|output| match values.get(&output.name) {
         Some(Value::Scores(scores)) => Some(scores.as_ref().clone()),
         _ => None,
     });
-    let Some(scores) = ends.last() else {
+    let Some(scores) = ends.next_back() else {
         return Err(ImportError::new("the file gives no predictions of trees or of a linear model", "import the model itself"));
     };
     let library = [file.producer_name.as_str(), file.producer_version.as_str()].join(" ");

@@ -1,0 +1,147 @@
+//! `sheaf models reproduce` and `sheaf models publish`: the job in a model's record runs once more, whole or with one of its trials.
+
+use serde_json::{Value, json};
+use sheaf_job::file::is_registry_name;
+use sheaf_job::{Evaluate, Job, Publish, Write};
+use sheaf_learn::algorithms::warm_start;
+use sheaf_learn::search::Candidate;
+use sheaf_records::artifact::Artifact;
+use sheaf_records::documents::Documents;
+use sheaf_records::exit::Exit;
+use sheaf_records::fault::Fault;
+use sheaf_records::order::Order;
+use sheaf_records::registry::Record;
+use sheaf_records::{NUMERIC_CHANGES, NUMERIC_VERSION};
+
+use super::run::{Done, execute, finish};
+use super::scored::replace_tables;
+use super::{models, print, print_json, setup};
+use crate::cli::{Format, PublishArgs, ReproduceArgs};
+use crate::failure::Failure;
+use crate::render::{Look, Progress, facts, job_result};
+use crate::watch::Ended;
+
+/// Trains a model again, and compares what predicts.
+pub async fn reproduce(args: ReproduceArgs) -> Result<Exit, Failure> {
+    let local = &args.embedded.local;
+    let registry = models::registry(&local.store)?;
+    let record = registry.resolve(&args.model).await?;
+    let mut job = training_of(&record, &args.model)?;
+    // Of its evaluation only this goes into the model.
+    let Evaluate { own, calibrate, threshold, .. } = job.evaluate;
+    job.evaluate = Evaluate { own, calibrate, threshold, ..Evaluate::default() };
+    (job.publish, job.checks) = (None, Vec::new());
+    // What a clock has decided cannot be decided again.
+    if record.result["tune"]["reproducible"] == false {
+        only(&mut job, &record, record.result["tune"]["best"].as_u64().unwrap_or_default())?;
+    }
+    let ended = run(job, &args).await?;
+    let id = ended.result.as_ref().and_then(|result| result["job"].as_str()).unwrap_or_default().to_owned();
+    finish(ended, |error| Fault::from(error).into())?;
+    let again = registry.resolve(&id).await?;
+    let store = setup::store(&local.store)?;
+    let documents = Documents::new(setup::stores(setup::store_options(&store, &[])?)?, &store);
+    // The hash of a model of format 1 covers more than what predicts.
+    let Artifact { pipeline, model, .. } = Artifact::load(&documents, &record.artifact, &record.sha256).await?;
+    let expected = Artifact::new(pipeline, model).sha256()?;
+    let (same, changes) = (expected == again.sha256, changes(&record, &again));
+    match local.output {
+        Format::Json => print_json(&json!({
+            "model": args.model, "same": same, "sha256": record.sha256, "expected": expected, "found": again.sha256, "job": id, "changes": changes,
+        }))?,
+        Format::Table => {
+            let hashes = [("expected", expected), ("found", again.sha256), ("job", id)].into_iter();
+            let lines: Vec<_> = hashes
+                .chain(changes.into_iter().map(|change| ("changed", change)))
+                .map(|(name, said)| (name.to_owned(), said))
+                .collect();
+            let verdict = if same { "the same model, bit for bit" } else { "another model" };
+            print(&format!("{}, trained again: {verdict}\n{}", args.model, facts(&lines, &Look::stdout())))?
+        }
+    };
+    Ok(if same { Exit::Done } else { Exit::Limit })
+}
+
+/// What is not as it was when a model was trained.
+fn changes(record: &Record, again: &Record) -> Vec<String> {
+    let since = (1..).zip(NUMERIC_CHANGES).filter(|(version, _)| *version > record.numeric_version);
+    let mut out: Vec<String> = since.map(|(version, change)| format!("numeric version {version}: {change}")).collect();
+    if record.numeric_version > NUMERIC_VERSION {
+        out.push(format!(
+            "it is of numeric version {}, this program of {NUMERIC_VERSION}: use {}",
+            record.numeric_version, record.code_version
+        ));
+    }
+    if record.data_fingerprint != again.data_fingerprint {
+        let [before, now] = [record, again].map(|record| &record.result["rows"]["prepared"]);
+        out.push(format!(
+            "the data: files were moved or written again, or SQL asks for now(); {before} prepared rows then, {now} now"
+        ));
+    }
+    out
+}
+
+/// Publishes a trial of a search.
+pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArgs) -> Result<Exit, Failure> {
+    let is_version = |alias: &&String| *alias == "latest" || alias.parse::<u32>().is_ok();
+    if let Some(wrong) = name.iter().chain(&alias).find(|word| !is_registry_name(word)).or(alias.iter().find(is_version)) {
+        return Err(Failure::usage(format!(
+            "`{wrong}` cannot stand in the registry\n  hint: write a word of a-z, 0-9, `.`, `_` and `-`"
+        )));
+    }
+    let record = models::registry(&args.embedded.local.store)?.resolve(&args.model).await?;
+    let mut job = training_of(&record, &args.model)?;
+    only(&mut job, &record, trial)?;
+    let before = job.publish.take().unwrap_or_default();
+    job.publish = Some(Publish { model: name.or(before.model), alias, export: before.export });
+    let ended = run(job, &args).await?;
+    match (&ended.result, args.embedded.local.output) {
+        (Some(result), Format::Json) => print_json(result)?,
+        (Some(result), Format::Table) => print(&job_result(result, &Look::stdout()))?,
+        (None, _) => Exit::Done,
+    };
+    finish(ended, |error| Fault::from(error).into())
+}
+
+/// The job of a record without what it wrote and scored; `$now` is that of then.
+fn training_of(record: &Record, reference: &str) -> Result<Job, Failure> {
+    let mut job = Job { predict: None, write: Write::default(), ..record.job.clone() };
+    let train = job
+        .train
+        .as_mut()
+        .ok_or_else(|| Failure::usage(format!("{reference} was trained elsewhere: its record has no job to run")))?;
+    train.params.extend(record.warm_start.as_ref().map(|earlier| (warm_start::NAME.to_owned(), Value::from(earlier.pinned()))));
+    Ok(job)
+}
+
+/// Narrows the search of a job to one of the trials that its record lists.
+fn only(job: &mut Job, record: &Record, number: u64) -> Result<(), Failure> {
+    let (Some(tune), Some(trials)) = (&mut job.tune, record.result["tune"]["trials"].as_array()) else {
+        return Err(Failure::usage("the model comes from no search: it has no trials"));
+    };
+    let trial = trials.iter().find(|trial| trial["trial"] == number);
+    let trial = trial
+        .ok_or_else(|| Failure::new(Exit::NotFound, format!("there is no trial {number}; they are 1 to {}", trials.len())))?;
+    let candidate: Candidate = serde_json::from_value(json!({"learner": trial["learner"], "settings": trial["settings"]}))
+        .map_err(|e| Failure::new(Exit::Failed, format!("read trial {number}: {e}")))?;
+    (tune.only, tune.budget_s) = (Some(candidate), None);
+    Ok(())
+}
+
+async fn run(mut job: Job, args: &ReproduceArgs) -> Result<Ended, Failure> {
+    let local = &args.embedded.local;
+    let roots =
+        [vec![setup::absolute(".")?.into()], args.roots.allow_root.clone(), replace_tables(&mut job, &args.table)?].concat();
+    let store = setup::store(&local.store)?;
+    let stores = setup::store_options(&store, &roots)?;
+    let progress = if local.quiet { Progress::quiet() } else { Progress::stderr() };
+    match execute(setup::embedded(&local.cluster, args.embedded.workers, store, stores), &Order::Run { job }, None, &progress)
+        .await?
+    {
+        Done::Refused(errors) => {
+            Err(Failure::usage(format!("{}\n  hint: --table NAME=PATH says where a table lies now", Fault::job(errors))))
+        }
+        Done::Interrupted => Err(Failure::new(Exit::Interrupted, "interrupted; the job was cancelled")),
+        Done::Ended(ended) => Ok(ended),
+    }
+}

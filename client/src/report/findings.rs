@@ -1,0 +1,73 @@
+//! The parts of a report that not every job has: its search, its decision, intervals, slices and what features mean.
+
+use serde_json::Value;
+
+use super::charts::{Axes, Line, bars, lines, plain};
+use super::{charts_of, figure, list, numbers, table, text};
+use crate::render::Align;
+use crate::render::findings::{self, Sheet};
+
+/// Bars of a chart, and classes whose dependence is drawn.
+const MOST_BARS: usize = 25;
+const MOST_CLASSES: usize = 3;
+
+fn sheets(sheets: impl IntoIterator<Item = Sheet>) -> Option<String> {
+    let one = |sheet: Sheet| {
+        let heads: Vec<(&str, bool)> = sheet.heads.iter().map(|(name, align)| (name.as_str(), *align == Align::Right)).collect();
+        let rows: Vec<Vec<String>> = sheet.rows.iter().map(|row| row.iter().map(plain).collect()).collect();
+        Some(format!("<p class=\"quiet\">{}</p>{}", plain(&sheet.title), table(&heads, &rows)?))
+    };
+    sheets.into_iter().filter_map(one).reduce(|above, below| above + &below)
+}
+
+pub fn search(result: &Value) -> Option<String> {
+    sheets(findings::leaderboard(result))
+}
+
+pub fn certainty(result: &Value) -> Option<String> {
+    sheets(findings::certainty(result))
+}
+
+pub fn groups(result: &Value) -> Option<String> {
+    sheets(findings::groups(result))
+}
+
+pub fn decision(result: &Value) -> Option<String> {
+    let rows: Vec<Vec<String>> = findings::decision(result).into_iter().map(|(name, said)| vec![name, plain(said)]).collect();
+    table(&[("", false), ("", false)], &rows)
+}
+
+pub fn explanation(result: &Value) -> Option<String> {
+    let found = result.get("explanation")?;
+    let loss = |feature: &Value| Some((text(feature, "feature")?.to_owned(), feature["mean"].as_f64()?));
+    let losses: Vec<(String, f64)> = list(found, "importance").iter().filter_map(loss).take(MOST_BARS).collect();
+    let mut figures =
+        vec![figure(&format!("How much worse {} is with a feature shuffled", plain(text(found, "metric")?)), bars(&losses))];
+    for curve in list(found, "dependence") {
+        for (class, means) in list(curve, "means").iter().filter_map(Value::as_array).enumerate().take(MOST_CLASSES) {
+            let of = found["classes"][class].as_str().map(|class| format!(" of {class}")).unwrap_or_default();
+            figures.push(figure(
+                &plain(format!("Mean prediction{of} by {}", text(curve, "feature")?)),
+                dependence(list(curve, "values"), means),
+            ));
+        }
+    }
+    charts_of(figures)
+}
+
+fn dependence(values: &[Value], means: &[Value]) -> Option<String> {
+    if numbers(values).is_empty() {
+        return bars(
+            &values
+                .iter()
+                .zip(means)
+                .filter_map(|(name, mean)| Some((name.as_str()?.to_owned(), mean.as_f64()?)))
+                .collect::<Vec<_>>(),
+        );
+    }
+    let points = values.iter().zip(means).filter_map(|(x, y)| x.as_f64().zip(y.as_f64())).collect();
+    lines(
+        &Axes { x: "value that all rows are given", y: "mean prediction", unit: false },
+        &[Line { name: "", points, faint: false }],
+    )
+}

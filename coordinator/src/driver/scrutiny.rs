@@ -1,0 +1,213 @@
+//! A closer look at the final model: measures of one's own, slices, fairness, intervals, and other models over the same rows.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sheaf_dataflow::view::{Beside, View};
+use sheaf_job::{Job, JobError};
+use sheaf_learn::metrics::MetricsOutput;
+use sheaf_learn::metrics::assess::{Assessed, Measured, Values};
+use sheaf_learn::metrics::fairness::{Group, Groups, NEEDS};
+use sheaf_learn::metrics::intervals::{Difference, interval};
+use sheaf_learn::shard::Segment;
+use sheaf_records::fault::Fault;
+use sheaf_records::order::ModelId;
+
+use super::Driver;
+use super::lane::Lane;
+use super::measuring::{Rows, Subject};
+use crate::validate::baseline;
+
+/// Slices by their values, each with its metrics.
+pub type Slices = Vec<(Values, Measured)>;
+
+/// A model over one segment.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Seen {
+    pub all: Measured,
+    /// By the names of their columns, with commas.
+    pub slices: BTreeMap<String, Slices>,
+}
+
+/// Another model over the same rows.
+#[derive(Serialize, Deserialize)]
+pub struct Other {
+    pub model: ModelId,
+    pub segments: BTreeMap<String, Seen>,
+    /// The job's model less this one, where there are intervals.
+    differences: BTreeMap<String, Difference>,
+}
+
+/// What was found.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Scrutiny {
+    pub segments: BTreeMap<String, Seen>,
+    /// As limits name them; one that is not there yet is left out.
+    pub baselines: BTreeMap<String, Other>,
+    favours_positive: bool,
+    intervals: Value,
+}
+
+/// Whether the favourable class of a job is the positive one of these.
+pub fn favours_positive(job: &Job, classes: &[String]) -> Result<bool, JobError> {
+    let Some(fairness) = &job.evaluate.fairness else { return Ok(true) };
+    let named = classes.iter().position(|class| *class == fairness.favorable).map(|class| class == 1);
+    named.or(fairness.favorable.parse().ok()).ok_or_else(|| {
+        let error = JobError::at("evaluate.fairness.favorable", format!("there is no class `{}`", fairness.favorable));
+        error.hint(format!("the classes are `{}`", classes.join("` and `")))
+    })
+}
+
+/// The last segment that was measured: the one that says most of new rows.
+pub fn last(metrics: &MetricsOutput) -> Option<Segment> {
+    Segment::ALL.into_iter().rfind(|segment| metrics.rows.contains_key(segment.name()))
+}
+
+/// Looks at a model as closely as the job wants; measures of its own are added to the metrics.
+pub async fn run(
+    driver: &mut Driver,
+    job: &Job,
+    rows: &Rows<'_>,
+    subject: Subject<'_>,
+    metrics: &mut MetricsOutput,
+) -> Result<Scrutiny, Fault> {
+    let Some(last) = last(metrics).filter(|_| job.evaluate.looks_closer()) else { return Ok(Scrutiny::default()) };
+    let found = match driver.enter::<Scrutiny>("assess", "").await? {
+        Some(found) => found,
+        None => {
+            let mut look = Look { lane: Lane::alone(driver, rows.dataset), job, rows, last };
+            let found = look.at_all(subject, metrics).await?;
+            driver.book(look.lane.account);
+            for name in job.evaluate.baselines().into_iter().filter(|name| !found.baselines.contains_key(*name)) {
+                driver.warn(format!("there is no model {} yet: no limit compares with it", baseline::reference(job, name)));
+            }
+            driver.finish(&found).await?;
+            found
+        }
+    };
+    for (segment, Seen { all, .. }) in &found.segments {
+        for name in job.evaluate.own.keys() {
+            metrics.segments.entry(segment.clone()).or_default().insert(name.clone(), all.value(name));
+            if let Some(why) = all.undefined.get(name) {
+                metrics.undefined.entry(segment.clone()).or_default().insert(name.clone(), why.clone());
+            }
+        }
+    }
+    Ok(found)
+}
+
+struct Look<'a> {
+    lane: Lane<'a>,
+    job: &'a Job,
+    rows: &'a Rows<'a>,
+    last: Segment,
+}
+
+impl Look<'_> {
+    async fn at_all(&mut self, subject: Subject<'_>, metrics: &MetricsOutput) -> Result<Scrutiny, Fault> {
+        let (evaluate, last) = (&self.job.evaluate, self.last.name());
+        let mut found =
+            Scrutiny { favours_positive: favours_positive(self.job, &subject.pipeline.schema.classes)?, ..Scrutiny::default() };
+        let is_wanted = |segment: &Segment| {
+            metrics.rows.contains_key(segment.name()) && (self.is_close(*segment) || !evaluate.own.is_empty())
+        };
+        let mut segments: Vec<Segment> = Segment::ALL.into_iter().filter(is_wanted).collect();
+        let drawn;
+        (found.segments, drawn) = self.at(subject, &segments).await?;
+        let own = &found.segments[last].all;
+        if let Some(confidence) = evaluate.confidence {
+            let ends: BTreeMap<_, _> =
+                own.metrics.keys().map(|name| (name, interval(&drawn.replicates_of(name), confidence.level))).collect();
+            found.intervals =
+                json!({"segment": last, "level": confidence.level, "replicates": confidence.replicates, "metrics": ends});
+        }
+        segments.retain(|segment| self.is_close(*segment));
+        for name in evaluate.baselines() {
+            let context = &self.lane.driver.context;
+            let Some((model, artifact)) = baseline::find(&context.registry, &context.documents, self.job, name).await? else {
+                continue;
+            };
+            baseline::alike(&model, &artifact.pipeline.schema.classes, &subject.pipeline.schema.classes)?;
+            let view = &View { target: subject.view.target.clone(), ..View::features(self.job, &artifact.pipeline) };
+            let measured = self.at(Subject { view, pipeline: &artifact.pipeline, model: &artifact.model }, &segments).await;
+            let (segments, theirs) = measured.map_err(|fault| fault.context(model.pinned()))?;
+            let apart = |name: &String| {
+                let (difference, level) = (own.value(name)? - segments[last].all.value(name)?, evaluate.confidence?.level);
+                Some((
+                    name.clone(),
+                    Difference::paired(difference, &theirs.replicates_of(name), &drawn.replicates_of(name), level)?,
+                ))
+            };
+            let differences = own.metrics.keys().filter_map(apart).collect();
+            found.baselines.insert(name.clone(), Other { model, segments, differences });
+        }
+        Ok(found)
+    }
+
+    /// Whether more is asked of a segment than measures of one's own.
+    fn is_close(&self, segment: Segment) -> bool {
+        let mut limits = self.job.evaluate.limits.iter().filter(|limit| limit.segment == segment.name());
+        segment == self.last || limits.any(|limit| !limit.slice.is_empty() || limit.baselines().next().is_some())
+    }
+
+    /// A model over some segments, and the replicates of the last one.
+    async fn at(&mut self, subject: Subject<'_>, segments: &[Segment]) -> Result<(BTreeMap<String, Seen>, Assessed), Fault> {
+        let Job { evaluate, columns, seed, .. } = self.job;
+        let names = evaluate.metric_names(subject.model.task());
+        let names = evaluate.built_in(names.iter().map(String::as_str).chain(evaluate.fairness.iter().flat_map(|_| NEEDS)));
+        let (mut seen, mut assessed) = (BTreeMap::new(), Assessed::default());
+        for segment in segments {
+            let (names, slicings) =
+                if self.is_close(*segment) { (names.clone(), evaluate.slicings()) } else { Default::default() };
+            let mut question = subject.question(*segment, names, &self.rows.own);
+            for slicing in &slicings {
+                question
+                    .asked
+                    .slices
+                    .push(slicing.iter().map(|column| question.view.add(Beside::Text(column.clone()))).collect());
+            }
+            if let Some(confidence) = evaluate.confidence.filter(|_| *segment == self.last) {
+                // Rows of one query or group are alike, and are drawn together.
+                question.asked.lots = Some(question.view.add(Beside::Lot(columns.query.clone().or(columns.group.clone()))));
+                (question.asked.seed, question.asked.replicates) = (*seed, confidence.replicates);
+            }
+            assessed = self.lane.ask(question.request()).await?;
+            let slices = slicings.iter().map(|columns| columns.join(",")).zip(assessed.slices.drain(..)).collect();
+            seen.insert(segment.name().to_owned(), Seen { all: assessed.models.swap_remove(0), slices });
+        }
+        Ok((seen, assessed))
+    }
+}
+
+impl Scrutiny {
+    /// The measures of fairness between those of some slices that have at least so many rows.
+    pub fn disparities(&self, slices: &Slices, min_rows: u64) -> Group {
+        let metrics =
+            slices.iter().filter(|(_, measured)| measured.rows >= min_rows).map(|(_, measured)| &measured.metrics).collect();
+        Groups { metrics, favours_positive: self.favours_positive }.disparities()
+    }
+
+    /// Adds it to a result.
+    pub fn tell(&self, job: &Job, result: &mut Value) {
+        let fair: Vec<String> =
+            job.evaluate.fairness.iter().flat_map(|fairness| &fairness.columns).map(|columns| columns.join(",")).collect();
+        for (segment, seen) in &self.segments {
+            for (name, slices) in &seen.slices {
+                let of = |(values, own): &(Values, Measured)| json!({"values": values, "rows": own.rows, "metrics": own.metrics, "undefined": own.undefined});
+                result["slices"][segment][name] = slices.iter().map(of).collect();
+                if fair.contains(name) {
+                    result["fairness"][segment][name] = json!(self.disparities(slices, 0));
+                }
+            }
+        }
+        if !self.intervals.is_null() {
+            result["intervals"] = self.intervals.clone();
+        }
+        for (name, Other { model, segments, differences }) in &self.baselines {
+            let metrics: BTreeMap<_, _> = segments.iter().map(|(segment, seen)| (segment, &seen.all.metrics)).collect();
+            result["baselines"][name] =
+                json!({"model": model.pinned(), "sha256": model.sha256, "metrics": metrics, "differences": differences});
+        }
+    }
+}

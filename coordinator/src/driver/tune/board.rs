@@ -1,0 +1,116 @@
+//! The leaderboard: what every trial came to, as lines while the search runs and as a part of its result.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use sheaf_job::{Job, Tune};
+use sheaf_learn::search::{Search, Trial};
+use sheaf_records::fault::{Fault, Kind};
+
+use super::Tuned;
+use super::batches::Outcome;
+use crate::driver::folds::Folds;
+use crate::driver::held_out::Tested;
+
+#[derive(Default)]
+struct Entry {
+    /// By fold, of its last rung.
+    tested: Vec<Tested>,
+    error: Option<String>,
+    seconds: f64,
+}
+
+pub struct Board<'a> {
+    job: &'a Job,
+    tune: &'a Tune,
+    entries: BTreeMap<usize, Entry>,
+}
+
+impl<'a> Board<'a> {
+    pub fn new(job: &'a Job, tune: &'a Tune) -> Self {
+        Self { job, tune, entries: BTreeMap::new() }
+    }
+
+    /// Notes a trial on a fold; gives its score, of which more is better.
+    pub fn take(&mut self, trial: usize, fold: u32, (tested, seconds): Outcome) -> Option<f64> {
+        let (entry, metric) = (self.entries.entry(trial).or_default(), &self.tune.metric);
+        let value = tested.as_ref().map_err(Clone::clone).and_then(|Tested { measured, .. }| {
+            let why = measured.undefined.get(metric).map_or("there are no rows to measure it by", String::as_str);
+            measured.value(metric).ok_or_else(|| format!("{metric} has no value: {why}"))
+        });
+        entry.seconds += seconds;
+        entry.tested.truncate(fold as usize);
+        entry.tested.push(tested.unwrap_or_default());
+        if let Err(why) = &value {
+            entry.error.get_or_insert(self.job.folds().map_or_else(|| why.clone(), |_| format!("fold {}: {why}", fold + 1)));
+        }
+        value.ok().map(|value| if self.tune.maximize { value } else { -value })
+    }
+
+    fn folds(&self, trial: usize) -> Folds {
+        Folds::of(self.job, self.entries[&trial].tested.clone())
+    }
+
+    /// How far a trial has come, if not to its end.
+    fn short_of(&self, number: usize, trial: &Trial) -> Option<String> {
+        let (done, all) = (self.entries[&number].tested.len(), self.job.folds().unwrap_or(1) as usize);
+        let by_fold = (done < all).then(|| format!("{done} of {all} folds"));
+        by_fold.or_else(|| (trial.parts > 1).then(|| format!("1/{} of training", trial.parts)))
+    }
+
+    /// A trial for who watches.
+    pub fn line(&self, number: usize, trial: &Trial) -> String {
+        let learner = (self.tune.learners.len() > 1).then(|| self.tune.learners[trial.candidate.learner].algorithm.clone());
+        let settings =
+            trial.candidate.settings.iter().map(|(path, value)| format!("{}={value}", path.trim_start_matches("train.")));
+        let tried = learner.into_iter().chain(settings).collect::<Vec<_>>().join(" ");
+        let far = self.short_of(number, trial).map(|far| format!(" after {far}")).unwrap_or_default();
+        let found = match &self.entries[&number].error {
+            Some(error) => format!("failed, {error}"),
+            None => format!("{} {:.5}{far}", self.tune.metric, self.folds(number).mean(&self.tune.metric).unwrap_or(f64::NAN)),
+        };
+        format!("trial {}: {found} ({tried})", number + 1)
+    }
+
+    /// The winner and all trials, the best first.
+    pub fn result(&self, search: &Search<'_>) -> Result<Tuned, Fault> {
+        let (ranking, trials) = (search.ranking(), search.trials());
+        let is_whole = |at: &usize| self.entries[at].error.is_none() && self.short_of(*at, &trials[*at]).is_none();
+        let Some(best) = ranking.first().copied().filter(is_whole) else {
+            let first = self.failures().next().unwrap_or_default();
+            return Err(Fault::new(Kind::Data, format!("none of {} trials came to its end; {first}", trials.len())));
+        };
+        let of = |(rank, number): (usize, &usize)| {
+            let (trial, entry, folds) = (&trials[*number], &self.entries[number], self.folds(*number).summary());
+            let far = self.short_of(*number, trial);
+            let state = if entry.error.is_some() {
+                "failed"
+            } else if far.is_some() {
+                "stopped"
+            } else {
+                "done"
+            };
+            json!({
+                "rank": rank + 1, "trial": number + 1, "state": state, "after": far, "error": entry.error,
+                "learner": trial.candidate.learner, "algorithm": self.tune.learners[trial.candidate.learner].algorithm,
+                "settings": trial.candidate.settings, "metrics": folds["metrics"], "iterations": folds["iterations"], "seconds": entry.seconds,
+            })
+        };
+        let Tune { search, metric, maximize, budget_s, .. } = self.tune;
+        let told = json!({
+            "search": search, "metric": metric, "maximize": maximize, "folds": self.job.folds(), "refit": self.job.refits(),
+            "reproducible": budget_s.is_none(), "best": best + 1, "trials": ranking.iter().enumerate().map(of).collect::<Value>(),
+        });
+        Ok(Tuned { winner: trials[best].candidate.clone(), folds: self.folds(best), told })
+    }
+
+    fn failures(&self) -> impl Iterator<Item = String> {
+        self.entries.iter().filter_map(|(number, entry)| Some(format!("trial {}: {}", number + 1, entry.error.as_ref()?)))
+    }
+
+    /// What the result warns of.
+    pub fn warnings(&self, search: &Search<'_>) -> Option<String> {
+        let (failed, all) = (self.failures().count(), search.trials().len());
+        self.failures().next().map(|first| format!("{failed} of {all} trials failed; {first}"))
+    }
+}

@@ -1,0 +1,116 @@
+//! The search of a job. `learn::search` says what each round tries; `batches` trains and measures that, side by side and in shared
+//! passes; `board` keeps what came of it. A new leader goes through the same rounds, and finds the results of an earlier one.
+
+mod batches;
+mod board;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sheaf_dataflow::error::DataError;
+use sheaf_dataflow::target::TargetSpec;
+use sheaf_job::{FOLDS, Job, Tune};
+use sheaf_learn::search::{Candidate, Plan, Search};
+use sheaf_learn::shard::Segment;
+use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_records::documents::join;
+use sheaf_records::fault::Fault;
+use sheaf_records::retry;
+
+use self::batches::{Batches, Bench};
+use self::board::Board;
+use super::folds::Folds;
+use super::lane::AT_ONCE;
+use super::measuring::Rows;
+use super::{Driver, OpenPhase, checkpoint};
+
+/// What a search came to.
+#[derive(Serialize, Deserialize)]
+pub struct Tuned {
+    pub winner: Candidate,
+    /// What the winner came to.
+    pub folds: Folds,
+    /// What the result says of the search.
+    pub told: Value,
+}
+
+/// Searches, if the job does; `target` is as it was found over all rows.
+pub async fn run(driver: &mut Driver, job: &Job, rows: &Rows<'_>, target: Option<&TargetSpec>) -> Result<Option<Tuned>, Fault> {
+    let Some(tune) = &job.tune else { return Ok(None) };
+    let plan = plan(job, tune);
+    if let Some(tuned) = driver.enter("tune", &format!("{} trials by {}", plan.trials, tune.metric)).await? {
+        return Ok(Some(tuned));
+    }
+    let mut search = tune.only.clone().map_or_else(|| Search::new(plan), |only| Search::of_one(plan, only));
+    let bench = Bench { driver, job, rows, target, metrics: metric_names(job, tune) };
+    let (mut batches, mut board, mut had_time) = (Batches::default(), Board::new(job, tune), true);
+    for number in 0.. {
+        had_time = had_time && has_time(driver, tune, number).await?;
+        let Some(round) = search.ask(had_time) else { break };
+        let trials = search.trials().to_vec();
+        let take = |trial: usize, fold: u32, outcome| {
+            search.tell(trial, board.take(trial, fold, outcome));
+            if fold + 1 == round.folds.end {
+                driver.show(Watch::Note(v1::Note { text: board.line(trial, &trials[trial]) }));
+            }
+        };
+        batches.run(&bench, &trials, &round, take).await?;
+    }
+    let mut tuned = board.result(&search)?;
+    tuned.told["out_of_time"] = json!(!had_time);
+    if tune.budget_s.is_some() {
+        driver.warn("the search had a budget in time: on a faster or slower cluster it tries other trials, and another may win");
+    }
+    board.warnings(&search).into_iter().for_each(|warning| driver.warn(warning));
+    driver.book(batches.account);
+    driver.finish(&tuned).await?;
+    Ok(Some(tuned))
+}
+
+fn plan<'a>(job: &Job, tune: &'a Tune) -> Plan<'a> {
+    Plan {
+        method: tune.search,
+        space: tune.space(),
+        trials: if tune.only.is_some() { 1 } else { tune.trials },
+        at_once: if tune.budget_s.is_some() { AT_ONCE } else { usize::MAX },
+        folds: job.folds().unwrap_or(1),
+        prune: tune.prune,
+        seed: tune.seed.unwrap_or(job.seed),
+    }
+}
+
+/// What every trial is measured by: what decides, what the job names, and what limits ask of the winner.
+fn metric_names(job: &Job, tune: &Tune) -> Vec<String> {
+    let limits = job.evaluate.limits.iter().filter(|limit| [FOLDS, Segment::Validation.name()].contains(&limit.segment.as_str()));
+    let names = std::iter::once(&tune.metric).chain(&job.evaluate.metrics).chain(limits.map(|limit| &limit.metric));
+    job.evaluate.built_in(names.map(String::as_str))
+}
+
+/// Whether the budget lasts for a round; the clock is asked once, whoever leads.
+async fn has_time(driver: &Driver, tune: &Tune, round: u32) -> Result<bool, Fault> {
+    let Some(budget) = tune.budget_s else { return Ok(true) };
+    let spent = driver.open_phase.as_ref().map_or(0.0, OpenPhase::seconds);
+    once(driver, &format!("round-{round}"), async { Ok(spent < budget as f64) }).await
+}
+
+/// What an earlier leader has kept under a name; else it is made and kept, among the checkpoints of the job.
+async fn once<T: Serialize + DeserializeOwned>(
+    driver: &Driver,
+    name: &str,
+    make: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    let stores = &driver.context.stores;
+    let name = format!("{name}-of-{}.json", sheaf_records::NUMERIC_VERSION);
+    let location = join(&checkpoint::folder(&driver.context, &driver.job), &name);
+    match retry::store(|| stores.get(&location)).await.map(|bytes| serde_json::from_slice(&bytes)) {
+        Ok(Ok(kept)) => return Ok(kept),
+        Ok(Err(why)) => driver.log("warn", None, format!("{location} is damaged, and made anew: {why}")),
+        Err(DataError::NotFound { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let made = make.await?;
+    let bytes = bytes::Bytes::from(json!(made).to_string());
+    retry::store(|| stores.put_atomic(&location, bytes.clone())).await?;
+    crate::crash::point("after-trial");
+    Ok(made)
+}

@@ -1,0 +1,73 @@
+//! What a job wants to know of its model, against the task, the prepared columns and the registry.
+
+use sheaf_dataflow::features::Type;
+use sheaf_dataflow::measures::Own;
+use sheaf_dataflow::plan::Planned;
+use sheaf_dataflow::view::View;
+use sheaf_job::features::frame::meant;
+use sheaf_job::{Job, JobError};
+use sheaf_learn::metrics::Metric;
+use sheaf_learn::model::Task;
+use sheaf_records::fault::Fault;
+
+use super::{Sources, baseline, place_of, unknown_metric};
+
+/// Checks all of `evaluate` but the names of its metrics.
+pub async fn check(sources: &Sources<'_>, job: &Job, task: Task, planned: &Planned) -> Result<(), Fault> {
+    let evaluate = &job.evaluate;
+    let of_two = [
+        ("calibrate", evaluate.calibrate.is_some()),
+        ("threshold", evaluate.threshold.is_some()),
+        ("fairness", evaluate.fairness.is_some()),
+    ];
+    let mut errors: Vec<JobError> = Own::plan(job, &planned.schema, task).err().into_iter().collect();
+    for (key, _) in of_two.into_iter().filter(|(_, is_asked)| *is_asked && task != Task::Binary) {
+        let error =
+            JobError::at(format!("evaluate.{key}"), format!("`{key}` is for two classes, and the task is {}", task.name()));
+        errors.push(error.hint(if key == "fairness" { "`slices` measures any model by groups" } else { "leave it out" }));
+    }
+    if let Some(name) =
+        evaluate.explain.as_ref().and_then(|explain| explain.metric.as_ref()).filter(|name| Metric::parse(task, name).is_err())
+    {
+        errors.push(unknown_metric("evaluate.explain.metric".to_owned(), name, task));
+    }
+    errors.extend(sliced(job).filter_map(|(place, column)| unsliceable(place, column, planned)));
+    for name in evaluate.baselines() {
+        let Some((model, artifact)) = baseline::find(sources.registry, sources.documents, job, name).await? else { continue };
+        let compiled = View::scoring(&artifact.pipeline).compile(planned.schema.clone(), &sources.stores.session(planned.now_ns));
+        let other_task = (artifact.model.task() != task).then(|| format!("its task is {}", artifact.model.task().name()));
+        if let Some(why) = other_task.or_else(|| compiled.err().map(|error| Fault::from(error).message)) {
+            let error = JobError::at("evaluate.limits", format!("{} cannot be measured over these rows: {why}", model.pinned()));
+            errors.push(error.hint("keep its columns in `prepare`, under `columns.ignore`, or set the limit by a number"));
+        }
+    }
+    if errors.is_empty() { Ok(()) } else { Err(Fault::job(errors)) }
+}
+
+/// The columns that slice rows, each with its place in the job.
+fn sliced(job: &Job) -> impl Iterator<Item = (String, &String)> {
+    let asked = job.evaluate.slices.iter().enumerate().map(|(i, columns)| (format!("evaluate.slices[{i}]"), columns));
+    let fair = job
+        .evaluate
+        .fairness
+        .iter()
+        .flat_map(|fairness| &fairness.columns)
+        .map(|columns| ("evaluate.fairness.columns".to_owned(), columns));
+    let limited = job.evaluate.limits.iter().map(|limit| (place_of(limit), &limit.slice));
+    asked.chain(fair).chain(limited).flat_map(|(place, columns)| columns.iter().map(move |column| (place.clone(), column)))
+}
+
+fn unsliceable(place: String, column: &str, planned: &Planned) -> Option<JobError> {
+    let Ok(field) = planned.schema.field_with_name(column) else {
+        let names = planned.schema.fields().iter().map(|field| field.name().as_str());
+        return Some(JobError::at(place, format!("column `{column}` not found")).hint(meant(
+            column,
+            names,
+            "the prepared rows have",
+        )));
+    };
+    let error = || {
+        JobError::at(place, format!("column `{column}` has no single values to slice by")).hint("make groups of it in `prepare`")
+    };
+    matches!(Type::of(field.data_type()), None | Some(Type::Vector)).then(error)
+}

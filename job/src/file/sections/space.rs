@@ -1,0 +1,170 @@
+//! `tune.space`: settings by their paths in the file, each with a list of values or a range.
+
+use serde_json::{Value, json};
+use sheaf_learn::parameter::{Param, Range};
+use sheaf_learn::registry::{self, Named};
+use sheaf_learn::search::{Axis, Domain, Interval};
+
+use super::{arguments, steps, train};
+use crate::features::step::Takes;
+use crate::file::read::{Grammar, Reader, join};
+use crate::file::suggest::did_you_mean;
+use crate::file::yaml::{Entry, Node, Yaml, shorten};
+use crate::{Job, MOST_TRIALS, Tune};
+
+const SCALES: [&str; 3] = ["log", "uniform", "int"];
+
+const RANGE: Grammar = Grammar {
+    what: "a range",
+    keys: &["log", "uniform", "int", "steps"],
+    hidden: &[],
+    later: &[],
+    peers: &[
+        ("loguniform", "write `log`"),
+        ("randint", "write `int`; both ends belong to it"),
+        ("choice", "write the list alone"),
+        ("values", "write the list alone"),
+        ("min", "write `uniform: [MIN, MAX]`"),
+        ("low", "write `uniform: [LOW, HIGH]`"),
+    ],
+};
+
+/// What a path leads to.
+struct Setting {
+    /// The path with our names.
+    path: String,
+    learners: Vec<usize>,
+    /// None for a key inside a parameter.
+    row: Option<&'static Param>,
+}
+
+/// Reads the space into a search whose learners are known.
+pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job, tune: &mut Tune) {
+    for entry in reader.entries(node, "tune.space").unwrap_or_default().iter().filter(|entry| !entry.value.is_null()) {
+        let at = join("tune.space", &entry.key);
+        let setting = match entry.key.split_once('.') {
+            Some(("features", rest)) => of_step(reader, (entry, &at), rest, job, tune),
+            Some((head, rest)) if head == "train" || head.starts_with("train[") => {
+                of_learners(reader, (entry, &at), (head, rest), tune)
+            }
+            _ => {
+                let hint = format!("write `train.{}`, or `features.STEP.KEY`", entry.key.rsplit('.').next().unwrap_or_default());
+                reader
+                    .error(entry.place, &at, format!("`{}` is no setting of `train` or `features`", shorten(&entry.key)))
+                    .help(hint);
+                None
+            }
+        };
+        let Some(Setting { path, learners, row }) = setting else { continue };
+        if tune.space.iter().any(|other| other.path == path && other.learners.iter().any(|one| learners.contains(one))) {
+            reader.error(entry.place, &at, format!("`{path}` is searched twice")).help("keep one of them");
+        } else if let Some(domain) = domain(reader, &entry.value, &at, row) {
+            reader.spans.insert(format!("tune.space[{}]", tune.space.len()), reader.place(&at, &entry.value));
+            tune.space.push(Axis { path, learners, domain });
+        }
+    }
+}
+
+/// `train.l2` is of every learner that has it, `train[1].l2` of the second.
+fn of_learners(reader: &mut Reader<'_>, (entry, at): (&Entry, &str), (head, rest): (&str, &str), tune: &Tune) -> Option<Setting> {
+    let (name, inner) = rest.split_at(rest.find('.').unwrap_or(rest.len()));
+    let meant = tune.learners.iter().enumerate().filter(|(number, _)| head == "train" || head == format!("train[{number}]"));
+    let meant: Vec<_> = meant.filter_map(|(number, train)| Some((number, registry::learner(&train.algorithm).ok()?))).collect();
+    let param_of = |learner: &registry::Entry| match learner.named(name) {
+        Named::Param(param) | Named::Same(param) => Some(param.name),
+        _ => None,
+    };
+    let Some((_, first)) = meant.iter().find(|(_, learner)| param_of(learner).is_some()).or(meant.first()) else {
+        reader
+            .error(entry.place, at, format!("there is no `{}`", shorten(head)))
+            .help(format!("`train` has {}, from [0] on", tune.learners.len()));
+        return None;
+    };
+    let param = train::named(reader, &Entry { key: name.to_owned(), ..entry.clone() }, first, at)?;
+    let learners = meant.iter().filter(|(_, learner)| param_of(learner) == Some(param.name)).map(|(number, _)| *number).collect();
+    Some(Setting { path: format!("train.{}{inner}", param.name), learners, row: inner.is_empty().then_some(param) })
+}
+
+fn of_step(reader: &mut Reader<'_>, (entry, at): (&Entry, &str), rest: &str, job: &Job, tune: &mut Tune) -> Option<Setting> {
+    let (id, key) = rest.split_once('.').unwrap_or((rest, ""));
+    let Some((number, step)) = job.features.iter().enumerate().find(|(_, step)| step.id == id) else {
+        let ids: Vec<&str> = job.features.iter().map(|step| step.id.as_str()).collect();
+        reader.error(entry.place, at, format!("`features` has no step `{}`", shorten(id))).help(did_you_mean(id, &ids));
+        return None;
+    };
+    let Takes::Keys(rows, _) = steps::called(&step.name)?.takes else {
+        reader
+            .error(entry.place, at, format!("`{}` has no settings", step.name))
+            .help("make all columns, and search `features.drop.columns`");
+        return None;
+    };
+    let Some(row) = rows.iter().find(|row| row.is_called(key)) else {
+        let keys: Vec<&str> = rows.iter().map(|row| row.name).collect();
+        reader.error(entry.place, at, format!("`{}` has no key `{}`", step.name, shorten(key))).help(did_you_mean(key, &keys));
+        return None;
+    };
+    let written = reader.steps.get(&format!("features[{number}].{}", step.name)).cloned().unwrap_or_default();
+    tune.steps.insert(step.id.clone(), written);
+    Some(Setting { path: format!("features.{id}.{}", row.name), learners: (0..tune.learners.len()).collect(), row: Some(row) })
+}
+
+fn domain(reader: &mut Reader<'_>, node: &Node, at: &str, row: Option<&Param>) -> Option<Domain> {
+    if let Yaml::Map(_) = node.value {
+        return range(reader, node, at, row);
+    }
+    let mut values = Vec::new();
+    for (at, item) in reader.items(node, at) {
+        // Learners judge their own values, when all are together.
+        let value = match row.filter(|_| at.starts_with("tune.space.features.")) {
+            Some(row) => arguments::value(reader, row, item, &at)?,
+            None => reader.json(item, &at)?,
+        };
+        if values.contains(&value) {
+            reader.error_at(&at, format!("{value} is given twice"));
+        }
+        values.push(value);
+    }
+    if values.is_empty() {
+        reader.error_at(at, format!("`{at}` has no values")).help("list some, or write a range: `{log: [1e-6, 1]}`");
+        return None;
+    }
+    Some(Domain::Choices(values))
+}
+
+fn range(reader: &mut Reader<'_>, node: &Node, at: &str, row: Option<&Param>) -> Option<Domain> {
+    let fields = reader.fields(node, at, &RANGE).filter(|fields| !fields.refused)?;
+    let scales: Vec<(&str, &Node)> = SCALES.into_iter().filter_map(|scale| Some((scale, fields.get(scale)?))).collect();
+    let [(scale, ends)] = scales[..] else {
+        reader.error_at(at, "a range has one scale").help("write `{log: [1e-6, 1]}`, `{uniform: [0.5, 1]}` or `{int: [2, 10]}`");
+        return None;
+    };
+    let at = &fields.at(scale);
+    let ends: Vec<f64> = reader.items(ends, at).into_iter().map(|(at, end)| reader.number(end, &at)).collect::<Option<_>>()?;
+    let (log, whole) = (scale == "log", scale == "int" || row.is_some_and(|row| matches!(row.range, Range::Whole(..))));
+    let interval = match ends[..] {
+        [low, _] if log && low <= 0.0 => Err("a logarithmic range begins above 0".to_owned()),
+        [low, high] if whole && (low.fract() != 0.0 || high.fract() != 0.0) => Err("its ends must be whole numbers".to_owned()),
+        [low, high] if low < high => Ok(Interval { low, high, log, whole }),
+        _ => Err("a range is two numbers, the smaller one first".to_owned()),
+    };
+    let allowed =
+        interval.and_then(|interval| match row.filter(|row| !interval.steps(2).iter().all(|end| row.range.holds(end))) {
+            Some(row) => Err(format!("`{}` must be {}", row.name, row.range.expected())),
+            None => Ok(interval),
+        });
+    let interval = allowed.map_err(|message| reader.error_at(at, message)).ok()?;
+    let Some(steps) = fields.get("steps") else { return Some(Domain::Range(interval)) };
+    let steps = reader.integer(steps, &fields.at("steps"), 2, MOST_TRIALS as i128)?;
+    Some(Domain::Choices(interval.steps(steps as usize)))
+}
+
+/// JSON Schema of the space.
+pub fn schema() -> Value {
+    let ends = json!({"type": "array", "items": {"type": "number"}, "minItems": 2, "maxItems": 2});
+    json!({
+        "type": "object",
+        "propertyNames": {"pattern": r"^(train(\[[0-9]+\])?|features)\."},
+        "additionalProperties": {"minItems": 1, "additionalProperties": false,
+            "properties": {"log": ends, "uniform": ends, "int": ends, "steps": {"type": "integer", "minimum": 2}}}
+    })
+}

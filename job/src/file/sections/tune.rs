@@ -1,0 +1,232 @@
+//! `tune`: how the best learner and settings are searched. Several learners in `train` are a search without it, too.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use sheaf_learn::metrics::{self, Metric};
+use sheaf_learn::registry;
+use sheaf_learn::search::{Domain, Method};
+use sheaf_learn::task::Task;
+
+use super::{evaluate, space};
+use crate::file::length::Length;
+use crate::file::read::{Fields, Grammar, Reader};
+use crate::file::set;
+use crate::file::yaml::Node;
+use crate::{Job, JobError, MOST_TRIALS, Split, Train, Tune};
+
+const METHODS: [(&str, Method); 4] =
+    [("grid", Method::Grid), ("random", Method::Random), ("tpe", Method::Tpe), ("halving", Method::Halving)];
+
+/// Trials of a search that is no grid and does not say.
+const TRIALS: usize = 30;
+
+const TUNE: Grammar = Grammar {
+    what: "`tune`",
+    keys: &["search", "trials", "folds", "metric", "maximize", "minimize", "space", "prune", "refit", "budget", "seed"],
+    hidden: &[],
+    later: &[],
+    peers: &[
+        ("cv", "write `folds`"),
+        ("numFolds", "write `folds`"),
+        ("n_iter", "write `trials`"),
+        ("n_trials", "write `trials`"),
+        ("scoring", "write `metric`"),
+        ("direction", "write `maximize: NAME` or `minimize: NAME`"),
+        ("param_grid", "write `space`"),
+        ("param_distributions", "write `space`"),
+        ("params", "write `space`"),
+        ("method", "write `search`"),
+        ("sampler", "write `search`"),
+        ("timeout", "write `budget: 30min`"),
+        ("trainRatio", "write `split: {validation: 0.2}`"),
+    ],
+};
+
+/// `tune.folds` is `split.folds`: it is read there, whatever the kind of split.
+pub fn lend_folds(reader: &mut Reader<'_>, root: &mut Node) {
+    let folds_of = |section: &str| root.entry(section)?.value.entry("folds").cloned();
+    let Some(folds) = folds_of("tune") else { return };
+    if folds_of("split").is_some() {
+        reader.error(folds.place, "tune.folds", "`tune` and `split` both say `folds`").help("keep one of them");
+    } else if let Err((message, _)) = set::put(root, "", "split.folds", folds.value) {
+        reader.error(folds.place, "tune.folds", message);
+    }
+}
+
+/// Reads the section into a job whose other sections are read. What depends on these waits until they are right.
+pub fn read(reader: &mut Reader<'_>, node: Option<&Node>, learners: Vec<Train>, job: &mut Job) {
+    if node.is_none() && learners.len() < 2 {
+        return;
+    }
+    let empty = set::value("{}");
+    if node.is_none() {
+        reader.spans.insert("tune", reader.spans.get("train").unwrap_or_default());
+    }
+    let Some(fields) = reader.fields(node.unwrap_or(&empty), "tune", &TUNE).filter(|_| reader.diagnostics.is_empty()) else {
+        return;
+    };
+    let Some(task) = learners.first().and_then(task_of) else {
+        return reader.error_at("tune", "`tune` without `train`").help("add `train`, or remove the section");
+    };
+    let (metric, maximize) = goal(reader, &fields, job, task).unwrap_or_default();
+    let mut tune = Tune {
+        search: Method::Grid,
+        trials: TRIALS,
+        metric,
+        maximize,
+        learners,
+        space: Vec::new(),
+        steps: BTreeMap::new(),
+        prune: false,
+        refit: fields.get("refit").and_then(|n| reader.boolean(n, "tune.refit")).unwrap_or(true),
+        budget_s: fields.get("budget").and_then(|n| budget(reader, n)),
+        seed: fields.get("seed").and_then(|n| reader.integer(n, "tune.seed", 0, u64::MAX.into())).map(|seed| seed as u64),
+        only: None,
+    };
+    if let Some(node) = fields.get("space") {
+        space::read(reader, node, job, &mut tune);
+    }
+    if reader.diagnostics.is_empty() {
+        method(reader, &fields, &mut tune);
+        job.tune = Some(Box::new(tune.clone()));
+        whole(reader, job, &tune);
+        values(reader, job, &tune, task);
+    }
+}
+
+fn task_of(train: &Train) -> Option<Task> {
+    registry::task(&train.algorithm, &train.params)
+}
+
+/// What decides, and whether more of it is better.
+fn goal(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job, task: Task) -> Option<(String, bool)> {
+    let said: Vec<_> = ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
+    let (key, name) = match said[..] {
+        [] => ("metric", job.evaluate.metric_names(task).into_iter().next()?),
+        [(key, node)] => (key, evaluate::named(reader, node, &fields.at(key), &job.evaluate)?),
+        _ => {
+            reader.error_at("tune", "one measure decides").help("keep one of `metric`, `maximize` and `minimize`");
+            return None;
+        }
+    };
+    let at = &fields.at(key);
+    match (Metric::parse(task, &name), key) {
+        (Ok(metric), "metric") => return Some((name, metric.higher_is_better)),
+        (Err(_), _) if job.evaluate.is_built_in(&name) => {
+            let hint = format!("write one of: {}", metrics::instead(task, &name).join(", "));
+            reader.error_at(at, format!("`{name}` is not a metric of {} models", task.name())).help(hint);
+        }
+        (Err(_), "metric") => {
+            let hint = format!("write `maximize: {name}` or `minimize: {name}`");
+            reader.error_at(at, format!("it is not known whether more `{name}` is better")).help(hint);
+        }
+        _ => {}
+    }
+    Some((name, key == "maximize"))
+}
+
+fn budget(reader: &mut Reader<'_>, node: &Node) -> Option<u64> {
+    let length = reader.json(node, "tune.budget")?.as_str().and_then(Length::read);
+    if length.is_none() {
+        reader.expected(node, "tune.budget", "a stretch of time").help("write `90s`, `30min` or `2h`");
+    }
+    Some(length?.seconds)
+}
+
+/// How trials are chosen, how many, and whether they are stopped: lists alone are a grid, all else is left to TPE.
+fn method(reader: &mut Reader<'_>, fields: &Fields<'_>, tune: &mut Tune) {
+    let trials = fields.get("trials").and_then(|n| reader.integer(n, "tune.trials", 1, MOST_TRIALS as i128)).map(|n| n as usize);
+    let word = fields.get("search").and_then(|n| reader.word(n, "tune.search", &METHODS.map(|(name, _)| name), &[]));
+    let size = tune.space().size();
+    let usual = if size.is_some() && trials.is_none() { Method::Grid } else { Method::Tpe };
+    tune.search = METHODS.into_iter().find(|(name, _)| Some(*name) == word).map_or(usual, |(_, method)| method);
+    let prune = fields.get("prune").and_then(|n| reader.boolean(n, "tune.prune"));
+    tune.prune = prune.unwrap_or(matches!(tune.search, Method::Random | Method::Tpe));
+    let most = trials.unwrap_or(if tune.search == Method::Grid { MOST_TRIALS } else { TRIALS });
+    tune.trials = most.min(size.unwrap_or(most));
+    let has_rounds = |train: &Train| registry::learner(&train.algorithm).is_ok_and(|learner| learner.effort().is_some());
+    match (tune.search, size) {
+        (Method::Grid, None) => {
+            let range = tune.space.iter().position(|axis| matches!(axis.domain, Domain::Range(_))).unwrap_or_default();
+            reader
+                .error_at(&format!("tune.space[{range}]"), "a grid cannot try all of a range")
+                .help("add `steps: 10` to it, or write `search: tpe`");
+        }
+        (Method::Grid, Some(size)) if size > most => {
+            reader
+                .error_at("tune.space", format!("the grid has {size} trials, more than {most}"))
+                .help("list fewer values, or write `search: tpe`");
+        }
+        (Method::Halving, _) if !tune.learners.iter().all(has_rounds) => {
+            let hint = "write `search: random`: it stops bad trials after their first folds";
+            reader.error_at("tune.search", "halving begins with few trees or epochs, and a learner here has neither").help(hint);
+        }
+        _ => {}
+    }
+}
+
+fn whole(reader: &mut Reader<'_>, job: &Job, tune: &Tune) {
+    if tune.space.is_empty() && tune.learners.len() < 2 {
+        reader
+            .error_at("tune", "there is nothing to search")
+            .help("write `space: {train.l2: {log: [1e-6, 1]}}`, or list learners in `train`");
+    }
+    if job.folds().is_none() && !job.split.as_ref().is_some_and(Split::has_validation) {
+        let message = "candidates are compared by rows that neither train nor test, and there are none";
+        reader.error_at("tune", message).help("add `folds: 5` or `validation: 0.2` to `split`");
+    }
+}
+
+/// Every learner, and every listed value and end of a range, must be one that can be trained beside some values of the others.
+fn values(reader: &mut Reader<'_>, job: &Job, tune: &Tune, task: Task) {
+    let unlike = |train: &Train| match task_of(train) {
+        _ if train.params.contains_key("warm_start") => {
+            Err(JobError::at("train.warm_start", "a search trains every model from its start").hint("leave it out"))
+        }
+        Some(own) if own != task => {
+            let message = format!("`{}` learns {} here, and the first learner {}", train.algorithm, own.name(), task.name());
+            Err(JobError::at("train", message).hint("give all the same `task` or `objective`"))
+        }
+        _ => Ok(()),
+    };
+    for (number, train) in tune.learners.iter().enumerate() {
+        if let Err(error) = unlike(train) {
+            reader.error_at(&format!("train[{number}]"), error.message).hint = error.hint;
+            return;
+        }
+    }
+    for (number, axis) in tune.space.iter().enumerate() {
+        for (learner, value) in axis.learners.iter().flat_map(|at| axis.domain.corners().into_iter().map(|value| (*at, value))) {
+            let tried = tune.space().beside(learner, axis, &value).into_iter();
+            let mut tried =
+                tried.map(|candidate| job.of_candidate(&candidate).and_then(|own| own.train.iter().try_for_each(unlike)));
+            if let (Some(Err(error)), false) = (tried.next(), tried.any(|other| other.is_ok())) {
+                reader.error_at(&format!("tune.space[{number}]"), format!("`{}`: {}", error.path, error.message)).hint =
+                    error.hint;
+            }
+        }
+    }
+}
+
+/// JSON Schema of the section.
+pub fn schema() -> Value {
+    let measure = json!({"type": "string", "description": "A metric, or a measure of one's own in evaluate.metrics"});
+    json!({
+        "type": "object",
+        "additionalProperties": false,
+        "properties": {
+            "search": {"enum": METHODS.map(|(name, _)| name)},
+            "trials": {"type": "integer", "minimum": 1, "maximum": MOST_TRIALS},
+            "folds": {"type": "integer", "minimum": 2, "description": "Short for split.folds"},
+            "metric": {"enum": evaluate::all_metrics()},
+            "maximize": measure,
+            "minimize": measure,
+            "space": space::schema(),
+            "prune": {"type": "boolean", "description": "Stops trials that are worse than the median after a fold"},
+            "refit": {"type": "boolean", "default": true, "description": "The winner trains on the validation rows as well"},
+            "budget": {"type": "string", "description": "Time after which no trial begins: 90s, 30min, 2h"},
+            "seed": {"type": "integer", "minimum": 0}
+        }
+    })
+}

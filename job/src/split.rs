@@ -1,0 +1,88 @@
+//! How rows get their segment, as a job says it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Bounds, TimeSplit};
+
+/// How rows get their segment.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "by", deny_unknown_fields)]
+pub enum Split {
+    /// By a salted hash of the row id; fractions of all rows.
+    Random {
+        /// Fraction for test, 0 ≤ f < 1.
+        #[serde(default)]
+        test: f64,
+        /// Fraction for validation.
+        #[serde(default)]
+        validation: f64,
+        /// Own seed; else the job's.
+        #[serde(default)]
+        seed: Option<u64>,
+        /// Folds that training rows are drawn into: a model of the others is measured on each.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        folds: Option<u32>,
+        /// The same shares of the rows of every value of a column.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        strata: Option<Strata>,
+    },
+    /// By a text column that says `train`, `validation` or `test` (values can be renamed).
+    Column {
+        /// The prepared column; it becomes a role, never a feature.
+        column: String,
+        /// Value that means train; default "train".
+        #[serde(default)]
+        train: Option<String>,
+        /// Value that means validation; default "validation".
+        #[serde(default)]
+        validation: Option<String>,
+        /// Value that means test; default "test".
+        #[serde(default)]
+        test: Option<String>,
+        /// Validation rows train as well: [`Split::joined`]. Nobody can say so in a job.
+        #[serde(skip)]
+        joined: bool,
+    },
+    /// By time: what is newest tests.
+    Time(TimeSplit),
+}
+
+impl Split {
+    /// Whether rows may be given to validation.
+    pub fn has_validation(&self) -> bool {
+        match self {
+            Split::Random { validation, .. } => *validation > 0.0,
+            Split::Column { .. } => true,
+            Split::Time(split) => split.validation.is_some(),
+        }
+    }
+
+    /// A settled split in which validation rows train as well; test rows stay the same.
+    #[must_use]
+    pub fn joined(mut self) -> Self {
+        match &mut self {
+            Split::Random { validation, strata, .. } => {
+                *validation = 0.0;
+                strata.iter_mut().flat_map(|strata| &mut strata.cuts).for_each(|(_, ends)| ends[1] = ends[0]);
+            }
+            Split::Column { joined, .. } => *joined = true,
+            Split::Time(split) => {
+                split.validation = None;
+                split.bounds =
+                    split.bounds.map(|old| Bounds { train: old.validation[1], validation: [old.validation[1]; 2], ..old });
+            }
+        }
+        self
+    }
+}
+
+/// What a split takes the same shares of.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Strata {
+    /// The prepared column; absent: the target.
+    pub column: Option<String>,
+    /// Its values, each with the cells of draws at which test, validation and every fold but the last end; known when all rows are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cuts: Vec<(String, Vec<u32>)>,
+}

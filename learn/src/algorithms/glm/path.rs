@@ -1,0 +1,278 @@
+//! `penalties`: linear models that differ in `l1` and `l2` alone, in the same passes. Loss, gradient and Hessian of the rows know
+//! nothing of penalties, so what is computed for one model serves all. The least penalised one goes first; each other one begins at the
+//! best point on its way, and asks rows only where Taylor's expansion around a known point is not good enough. For the squared loss it
+//! always is.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{FittedLinear, Glm, Optimizer, Solver, State as Fit, begun};
+use crate::algorithm::{Algorithm, LearnError, Progress};
+use crate::algorithms::scaling::Scaling;
+use crate::algorithms::steps::{Message, Partial};
+use crate::algorithms::{linear_regression, logistic_regression};
+use crate::kernels::{Level, Loss};
+use crate::linalg::Symmetric;
+use crate::optimizer::{Newton, Status, dot, norm};
+use crate::program::{Erased, Program, ProgramSpec, together};
+use crate::registry;
+use crate::shard::{EncodedShard, Schema};
+use crate::task::Task;
+
+/// Name in the registry.
+pub const NAME: &str = "penalties";
+/// The parameters in which models of one pass may differ.
+const PENALTIES: [&str; 2] = ["l1", "l2"];
+/// Error of a gradient that is taken from the expansion, at most; it is of the order of the distance squared, in standardised slots.
+const ERROR: f64 = 1e-6;
+/// Distance up to which a Hessian serves the leader at other points: a step gains two digits by it.
+const SAME_BEND: f64 = 2e-2;
+/// Steps in a row that ask for the gradient alone, at most: together they cost about one Hessian.
+const BY_SECANTS: u32 = 8;
+/// Slots up to which every model keeps a Hessian.
+const MOST_SLOTS: usize = 512;
+/// Slots of all models of a pass that take their own steps, at most.
+const SLOTS_TOGETHER: usize = 1 << 20;
+
+type Parameters = BTreeMap<String, Value>;
+
+/// What the parameters of learners have in common that train in one pass; `None` for those that train alone.
+pub fn family(algorithm: &str, params: &Parameters) -> Option<Parameters> {
+    let others = params.iter().filter(|(name, _)| !PENALTIES.contains(&name.as_str()));
+    let is_linear = [linear_regression::ENTRY.name, logistic_regression::ENTRY.name].contains(&algorithm);
+    is_linear.then(|| others.map(|(name, value)| (name.clone(), value.clone())).collect())
+}
+
+/// How many models over a schema one pass may train: each has its own sums.
+pub fn most_together(schema: &Schema) -> usize {
+    (SLOTS_TOGETHER / ((schema.width() + 1) * schema.classes.len().max(1))).max(1)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Params {
+    algorithm: String,
+    each: Vec<Parameters>,
+}
+
+/// `penalties` with its parameters checked: `algorithm`, and the parameters of `each` model, which are of one [`family`]. The result is a
+/// list of what the learner gives. Those that take no steps of Newton's share the passes and nothing else.
+///
+/// # Errors
+/// Parameters are wrong, or of several families.
+pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
+    let Params { algorithm, each } = crate::statistics::params(spec)?;
+    let first = each.first().and_then(|params| family(&algorithm, params));
+    if first.is_none() || each.iter().any(|params| family(&algorithm, params) != first) {
+        return Err(LearnError::param(NAME, "the models must be linear, and differ in their penalties alone"));
+    }
+    let of = |params: &Parameters| match registry::task(&algorithm, params) {
+        Some(Task::Regression) => linear_regression::from_params(params, spec, level).ok(),
+        Some(Task::Binary) => logistic_regression::from_params(params, spec, level).ok(),
+        _ => None,
+    };
+    let is_narrow = spec.schema.width() <= MOST_SLOTS && !spec.schema.is_sparse();
+    // A fit that is cut short depends on where it began.
+    let arrives = ["max_iterations", "tolerance"].iter().all(|name| !each[0].contains_key(*name));
+    let by_newton = |params| of(params).filter(|glm| is_narrow && arrives && glm.solver == Solver::Newton);
+    let Some(models) = each.iter().map(by_newton).collect::<Option<Vec<Glm>>>() else {
+        let parts: Vec<Value> = each.iter().map(|params| json!({"name": algorithm, "params": params})).collect();
+        return together::build(&ProgramSpec { params: json!({"parts": parts}), ..spec.clone() }, level);
+    };
+    let strength = |at: &usize| models[*at].l1 + models[*at].l2.unwrap_or(0.0);
+    let leader = (0..models.len()).min_by(|a, b| strength(a).total_cmp(&strength(b))).unwrap_or(0);
+    Ok(Box::new(Erased(Path { models, leader })))
+}
+
+struct Path {
+    models: Vec<Glm>,
+    /// The least penalised one.
+    leader: usize,
+}
+
+/// What the rows said of a point, without penalties.
+#[derive(Clone, Serialize, Deserialize)]
+struct Known {
+    at: Vec<f64>,
+    loss: f64,
+    gradient: Vec<f64>,
+    hessian: Symmetric,
+    /// Relative error of the Hessian, as the last step has shown it.
+    stale: f64,
+    /// Steps since the Hessian was computed.
+    age: u32,
+}
+
+impl Known {
+    fn step_to(&self, point: &[f64]) -> Vec<f64> {
+        point.iter().zip(&self.at).map(|(to, from)| to - from).collect()
+    }
+
+    /// A next point, with this Hessian corrected by how the gradient has changed: BFGS (Nocedal and Wright 2006, formula 6.19).
+    fn moved(&self, at: Vec<f64>, loss: f64, gradient: Vec<f64>) -> Self {
+        let (step, mut hessian) = (self.step_to(&at), self.hessian.clone());
+        let foreseen = hessian.times(&step);
+        let seen: Vec<f64> = gradient.iter().zip(&self.gradient).map(|(new, old)| new - old).collect();
+        let missed: Vec<f64> = seen.iter().zip(&foreseen).map(|(a, b)| a - b).collect();
+        let bends = [dot(&seen, &step), dot(&foreseen, &step)];
+        if !bends.iter().all(|bend| bend.is_normal() && *bend > 0.0) {
+            return Self { at, loss, gradient, hessian, stale: 1.0, age: BY_SECANTS };
+        }
+        hessian.add_square(&seen, 1.0 / bends[0]);
+        hessian.add_square(&foreseen, -1.0 / bends[1]);
+        Self { at, loss, gradient, hessian, stale: norm(&missed) / norm(&seen), age: self.age + 1 }
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct State {
+    /// One for each model, after the survey.
+    fits: Vec<Fit>,
+    /// Of each its last point; while it waits for the leader, its best one.
+    known: Vec<Option<Known>>,
+    /// Norm of the gradient where the leader began.
+    reference: Option<f64>,
+}
+
+impl Path {
+    /// The models that ask the rows in this step.
+    fn asking(&self, state: &State) -> Vec<usize> {
+        let goes_on = |at: &usize| state.fits[*at].status == Status::Continue;
+        if goes_on(&self.leader) { vec![self.leader] } else { (0..state.fits.len()).filter(goes_on).collect() }
+    }
+
+    /// All models are fitted in the leader's coordinates; Newton's steps are the same in any.
+    fn begin(&self, state: &mut State, survey: Option<Partial>) -> Result<(), LearnError> {
+        let leader = &self.models[self.leader];
+        let mut fit = leader.start()?;
+        leader.update(&mut fit, survey)?;
+        let own = |model: &Glm| {
+            let scaling = fit.scaling.clone().map(|scaling| Scaling { l2: model.l2.unwrap_or(0.0), ..scaling });
+            Fit { scaling, ..fit.clone() }
+        };
+        state.fits = self.models.iter().map(own).collect();
+        state.known = vec![None; self.models.len()];
+        Ok(())
+    }
+
+    /// What the rows answered to a model.
+    fn answer(&self, state: &mut State, at: usize, total: Option<Partial>) -> Result<Known, LearnError> {
+        let model = &self.models[at];
+        let (scaling, optimizer) = begun(&mut state.fits[at])?;
+        let total = total.filter(|total| total.is_of(model.schema.features.len(), model.schema.width()));
+        let point = optimizer.ask().to_vec();
+        match (total, &state.known[at]) {
+            (Some(Partial::SecondOrder { loss, gradient, hessian }), _) => {
+                let (gradient, hessian) = model.slope_and_bend(scaling, &gradient, hessian);
+                Ok(Known { at: point, loss: loss / scaling.weight, gradient, hessian, stale: 0.0, age: 0 })
+            }
+            (Some(Partial::Gradient { loss, residual, sums }), Some(last)) => {
+                Ok(last.moved(point, loss / scaling.weight, model.slope(scaling, residual, &sums)))
+            }
+            (Some(Partial::Fault(fault)), _) => Err(LearnError::Data(fault)),
+            _ => Err(LearnError::Data("a partial is of another step than the fit".into())),
+        }
+    }
+
+    /// Tells a model of the point that it asked for, and takes its steps as long as the expansion around that answers them.
+    fn go_on(&self, state: &mut State, at: usize, known: Known) -> Result<(), LearnError> {
+        let (model, fit) = (&self.models[at], &mut state.fits[at]);
+        model.tell_means(fit, known.loss, known.gradient.clone(), known.hessian.clone())?;
+        while fit.status == Status::Continue {
+            let step = known.step_to(begun(fit)?.1.ask());
+            let distance = norm(&step);
+            let is_near = model.loss == Loss::Squared || distance * (distance + known.stale) <= ERROR;
+            if !is_near {
+                break;
+            }
+            let change = known.hessian.times(&step);
+            let loss = known.loss + dot(&known.gradient, &step) + 0.5 * dot(&change, &step);
+            let gradient = known.gradient.iter().zip(&change).map(|(g, h)| g + h).collect();
+            model.tell_means(fit, loss, gradient, known.hessian.clone())?;
+        }
+        state.known[at] = Some(known);
+        Ok(())
+    }
+
+    /// Those that wait take a point of the leader if it is better for them, and set out when it has arrived.
+    fn follow(&self, state: &mut State, known: &Known) -> Result<(), LearnError> {
+        let reference = *state.reference.get_or_insert_with(|| norm(&known.gradient));
+        let has_arrived = state.fits[self.leader].status != Status::Continue;
+        for (at, model) in self.models.iter().enumerate().filter(|(at, _)| *at != self.leader) {
+            let (scaling, optimizer) = begun(&mut state.fits[at])?;
+            let objective = |known: &Known| known.loss + model.penalty(scaling, &known.at);
+            let best = match state.known[at].take() {
+                Some(best) if objective(known).is_nan() || objective(&best) <= objective(known) => best,
+                _ => known.clone(),
+            };
+            if !has_arrived {
+                state.known[at] = Some(best);
+                continue;
+            }
+            let (l1, l2) = (model.l1_penalties(scaling), model.l2_penalties(scaling));
+            let newton = Newton::new(best.at.clone(), l1, l2, model.loss == Loss::Squared, model.stop);
+            *optimizer = Optimizer::Newton(newton.after(0, reference));
+            self.go_on(state, at, best)?;
+        }
+        Ok(())
+    }
+}
+
+impl Algorithm for Path {
+    type State = State;
+    type Message = Vec<Message>;
+    type Chapter = ();
+    type Local = ();
+    type Partial = Vec<Option<Partial>>;
+    type Output = Vec<FittedLinear>;
+
+    fn start(&self) -> Result<State, LearnError> {
+        Ok(State::default())
+    }
+
+    fn message(&self, state: &State) -> Vec<Message> {
+        if state.fits.is_empty() {
+            return vec![Message::Survey];
+        }
+        let of = |at: usize| {
+            let last = state.known[at].as_ref().zip(state.fits[at].optimizer.as_ref());
+            // The leader's Hessians serve many.
+            let reach = if at == self.leader { SAME_BEND } else { f64::INFINITY };
+            let serves = last.is_some_and(|(last, next)| last.age < BY_SECANTS && norm(&last.step_to(next.ask())) <= reach);
+            match self.models[at].message(&state.fits[at]) {
+                Message::SecondOrder { point, .. } if serves => Message::Gradient(point),
+                asked => asked,
+            }
+        };
+        self.asking(state).into_iter().map(of).collect()
+    }
+
+    fn partial(&self, messages: &Vec<Message>, _: &[()], shard: &EncodedShard, (): &()) -> Option<Self::Partial> {
+        messages.iter().map(|message| self.models[self.leader].partial(message, &[], shard, &()).map(Some)).collect()
+    }
+
+    fn sum_bytes(&self, messages: &Vec<Message>) -> usize {
+        messages.iter().map(|message| self.models[self.leader].sum_bytes(message)).sum()
+    }
+
+    fn update(&self, state: &mut State, total: Option<Self::Partial>) -> Result<Progress, LearnError> {
+        let mut totals = total.unwrap_or_default().into_iter();
+        if state.fits.is_empty() {
+            return self.begin(state, totals.next().flatten()).map(|()| Progress::Continue);
+        }
+        for at in self.asking(state) {
+            let known = self.answer(state, at, totals.next().flatten())?;
+            self.go_on(state, at, known.clone())?;
+            if at == self.leader {
+                self.follow(state, &known)?;
+            }
+        }
+        Ok(if self.asking(state).is_empty() { Progress::Done } else { Progress::Continue })
+    }
+
+    fn finish(&self, state: State) -> Result<Vec<FittedLinear>, LearnError> {
+        self.models.iter().zip(state.fits).map(|(model, fit)| model.finish(fit)).collect()
+    }
+}

@@ -1,0 +1,111 @@
+//! Probabilities that come true as often as they say.
+
+use serde::{Deserialize, Serialize};
+
+use super::scores::{Cell, Scores};
+use crate::algorithm::LearnError;
+use crate::linalg::Symmetric;
+use crate::math::{ln, log1pexp, sigmoid};
+use crate::optimizer::{Newton, Status, Stop};
+
+/// How a calibration is found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Method {
+    /// Any rising function (Zadrozny and Elkan 2002).
+    Isotonic,
+    /// A logistic function of the log odds (Platt 1999).
+    Platt,
+}
+
+/// What becomes of a probability.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Calibration {
+    /// Straight lines through (before, after), ascending; level beyond the ends.
+    Isotonic(Vec<(f64, f64)>),
+    /// The log odds become `intercept + slope ·` themselves.
+    Platt {
+        /// Factor of the log odds.
+        slope: f64,
+        /// Added then.
+        intercept: f64,
+    },
+}
+
+/// Of a probability clipped to [2⁻⁵², 1 − 2⁻⁵²].
+fn log_odds(probability: f64) -> f64 {
+    let p = probability.clamp(f64::EPSILON, 1.0 - f64::EPSILON);
+    ln(p / (1.0 - p))
+}
+
+impl Calibration {
+    /// The calibration of these rows.
+    ///
+    /// # Errors
+    /// They are of one class.
+    pub fn fit(method: Method, scores: &Scores) -> Result<Self, LearnError> {
+        let classes = scores.classes()?;
+        Ok(match method {
+            Method::Isotonic => isotonic(scores),
+            Method::Platt => platt(scores, classes),
+        })
+    }
+
+    /// The calibrated probability; NaN stays.
+    pub fn apply(&self, probability: f64) -> f64 {
+        match self {
+            _ if probability.is_nan() => probability,
+            Self::Platt { slope, intercept } => sigmoid(intercept + slope * log_odds(probability)),
+            Self::Isotonic(knots) => {
+                let next = knots.partition_point(|(before, _)| *before <= probability);
+                let ((x0, y0), (x1, y1)) = (knots[next.saturating_sub(1)], knots[next.min(knots.len() - 1)]);
+                if x1 > x0 { (y0 + (y1 - y0) * ((probability - x0) / (x1 - x0))).min(y1) } else { y0 }
+            }
+        }
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        !matches!(self, Self::Isotonic(knots) if knots.is_empty() || !knots.is_sorted())
+    }
+}
+
+/// Pools neighbours whose shares of positive rows do not rise (Ayer et al. 1955).
+fn isotonic(scores: &Scores) -> Calibration {
+    let share = |cell: &Cell| cell.positive / (cell.positive + cell.negative);
+    let mut pools: Vec<Cell> = Vec::new();
+    for cell in scores.cells().filter(|cell| cell.positive + cell.negative > 0.0) {
+        let mut pool = cell.clone();
+        while let Some(before) = pools.pop_if(|before| share(before) >= share(&pool)) {
+            pool += before;
+        }
+        pools.push(pool);
+    }
+    let mut knots: Vec<(f64, f64)> =
+        pools.iter().flat_map(|pool| [(pool.least, share(pool)), (pool.most, share(pool))]).collect();
+    knots.dedup();
+    Calibration::Isotonic(knots)
+}
+
+/// A logistic regression on targets that keep a little away from 0 and 1, so that classes which are apart have an optimum.
+fn platt(scores: &Scores, (positive, negative): (f64, f64)) -> Calibration {
+    let (high, low, all) = ((positive + 1.0) / (positive + 2.0), 1.0 / (negative + 2.0), positive + negative);
+    let start = vec![ln((positive + 1.0) / (negative + 1.0)), 0.0];
+    let mut newton = Newton::new(start, vec![0.0; 2], vec![0.0; 2], false, Stop { max_iterations: 100, tolerance: 1e-12 });
+    loop {
+        let (mut loss, mut gradient, mut hessian) = (0.0, [0.0; 2], [0.0; 3]);
+        for cell in scores.cells() {
+            let x = log_odds(cell.least.midpoint(cell.most));
+            let (weight, hits) = ((cell.positive + cell.negative) / all, (cell.positive * high + cell.negative * low) / all);
+            let margin = newton.ask()[0] + newton.ask()[1] * x;
+            let p = sigmoid(margin);
+            let (residual, bend) = (weight * p - hits, weight * p * (1.0 - p));
+            loss += weight * log1pexp(margin) - hits * margin;
+            gradient = [gradient[0] + residual, gradient[1] + residual * x];
+            hessian = [hessian[0] + bend, hessian[1] + bend * x, hessian[2] + bend * x * x];
+        }
+        if newton.tell(loss, &gradient, Some(Symmetric::new(2, hessian.to_vec()))) != Status::Continue {
+            return Calibration::Platt { intercept: newton.point()[0], slope: newton.point()[1] };
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Shapley values of linear models: what a feature adds to a row's score beyond what it adds on average. Source: Lundberg and Lee (2017),
+//! corollary 1. The slots of a feature count together.
+
+use crate::model::{Model, affine};
+use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
+
+/// Intercept and coefficients of each score; none of other models.
+fn functions(model: &Model) -> Vec<(f64, &[f64])> {
+    match model.bare() {
+        Model::Linear(model) => vec![(model.intercept, &model.coefficients)],
+        Model::Softmax(model) => model.intercepts.iter().copied().zip(model.coefficients.iter().map(Vec::as_slice)).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Whether a model has such values.
+pub fn is_linear(model: &Model) -> bool {
+    !functions(model).is_empty()
+}
+
+/// What each feature adds on average, score after score, from the means of the slots as they are stored.
+pub fn expected(model: &Model, schema: &Schema, means: &[f64]) -> Vec<f64> {
+    let (shift, scale) = affine(schema);
+    let mut out = Vec::new();
+    for (_, coefficients) in functions(model) {
+        let mut slots = 0..coefficients.len();
+        for feature in &schema.features {
+            let own = slots.by_ref().take(feature.kind.width()).filter(|j| coefficients[*j] != 0.0);
+            out.push(own.fold(0.0, |sum, j| sum + coefficients[j] * scale[j] * (means[j] - shift[j])));
+        }
+    }
+    out
+}
+
+/// For each row and each score the contribution of every feature and, last, the base value with the row's offset: together the score
+/// before its link. Without [`expected`] values they are measured from the row whose slots are all 0.
+pub fn contributions(model: &Model, schema: &Schema, expected: &[f64], shard: &EncodedShard) -> Vec<f64> {
+    let (functions, features) = (functions(model), schema.features.len());
+    let stride = functions.len() * (features + 1);
+    let mut out = vec![0.0; shard.rows * stride];
+    for (output, (mut base, mut rest)) in functions.into_iter().enumerate() {
+        let first = output * (features + 1);
+        for (at, (feature, column)) in schema.features.iter().zip(&shard.columns).enumerate() {
+            let own;
+            (own, rest) = rest.split_at(feature.kind.width());
+            let mean = expected.get(output * features + at).copied().unwrap_or(0.0);
+            base += mean;
+            let of_slot = |slot: u32| own.get(slot as usize).copied().unwrap_or(0.0);
+            for (row, out) in out.chunks_exact_mut(stride).enumerate() {
+                let added = match (&feature.kind, column) {
+                    (FeatureKind::Numeric { shift, scale }, _) => {
+                        own[0] * scale * (column.number(row).unwrap_or(f64::NAN) - shift)
+                    }
+                    (_, Column::Code(codes)) => of_slot(codes[row]),
+                    _ => column.entries(row).into_iter().fold(0.0, |sum, (slot, value)| sum + of_slot(slot) * f64::from(value)),
+                };
+                out[first + at] = added - mean;
+            }
+        }
+        for (row, out) in out.chunks_exact_mut(stride).enumerate() {
+            out[first + features] = base + shard.offset.as_ref().map_or(0.0, |offsets| offsets[row]);
+        }
+    }
+    out
+}

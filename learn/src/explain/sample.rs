@@ -1,0 +1,114 @@
+//! `sample`: the rows of a segment that draw the least numbers, whichever shards they stand in.
+
+use serde::{Deserialize, Serialize};
+
+use crate::algorithm::{LearnError, Merge};
+use crate::philox::Stream;
+use crate::program::{Erased, Program, ProgramSpec};
+use crate::shard::{Column, EncodedShard, FeatureKind, Schema, Segment};
+use crate::statistics::{Once, SinglePass, params};
+
+/// Name in the registry.
+pub const NAME: &str = "sample";
+
+/// One row. Floats stand by their bits: JSON has no NaN.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Row {
+    drawn: u64,
+    offset: u64,
+    /// Of each feature a number, a code, or entries with the slot in their upper half.
+    values: Vec<Vec<u64>>,
+}
+
+/// The result of `sample`: rows in an order that says nothing.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Sample {
+    most: usize,
+    rows: Vec<Row>,
+}
+
+impl Merge for Sample {
+    fn merge(&mut self, right: Self) {
+        self.rows.extend(right.rows);
+        self.rows.sort_by_key(|row| row.drawn);
+        self.rows.truncate(self.most);
+    }
+}
+
+impl Sample {
+    /// The rows as training rows of a shard with these features.
+    pub fn shard(&self, schema: &Schema) -> EncodedShard {
+        let column = |at: usize| {
+            let values = self.rows.iter().map(|row| row.values.get(at).map_or(&[][..], Vec::as_slice));
+            let firsts = values.clone().map(|words| words.first().copied().unwrap_or(u64::MAX));
+            match schema.features[at].kind {
+                FeatureKind::Numeric { .. } => Column::F64(firsts.map(f64::from_bits).collect()),
+                FeatureKind::Slots { .. } => Column::Code(firsts.map(|code| code as u32).collect()),
+                FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => {
+                    let (mut offsets, mut entries) = (vec![0], Vec::new());
+                    for words in values {
+                        entries.extend(words.iter().map(|word| ((word >> 32) as u32, f32::from_bits(*word as u32))));
+                        offsets.push(entries.len() as u32);
+                    }
+                    Column::sparse(offsets, entries)
+                }
+            }
+        };
+        let rows = self.rows.len();
+        let has_offsets = self.rows.iter().any(|row| row.offset != 0);
+        EncodedShard {
+            rows,
+            bounds: [0, rows, rows, rows],
+            columns: (0..schema.features.len()).map(column).collect(),
+            offset: has_offsets.then(|| self.rows.iter().map(|row| f64::from_bits(row.offset)).collect()),
+            ..EncodedShard::default()
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Pass {
+    segment: Segment,
+    seed: u64,
+    most: usize,
+}
+
+impl SinglePass for Pass {
+    type Partial = Sample;
+    type Output = Sample;
+
+    fn leaf(&self, shard: &EncodedShard) -> Option<Sample> {
+        let (lots, features) = shard.columns.split_last()?;
+        let stream = Stream::new(self.seed, "sample of rows", 0, 0);
+        let draw = |row: usize| (stream.bits(u128::from(lots.number(row).unwrap_or_default() as u64)), row);
+        let mut drawn: Vec<(u64, usize)> = shard.range(self.segment).map(draw).collect();
+        drawn.sort_unstable();
+        let of = |(drawn, row): (u64, usize)| {
+            let value = |column: &Column| match (column, column.number(row)) {
+                (_, Some(number)) => vec![number.to_bits()],
+                (Column::Code(codes), _) => vec![u64::from(codes[row])],
+                _ => column
+                    .entries(row)
+                    .into_iter()
+                    .map(|(slot, value)| u64::from(slot) << 32 | u64::from(value.to_bits()))
+                    .collect(),
+            };
+            let offset = shard.offset.as_ref().map_or(0, |offsets| offsets[row].to_bits());
+            Row { drawn, offset, values: features.iter().map(value).collect() }
+        };
+        Some(Sample { most: self.most, rows: drawn.into_iter().take(self.most).map(of).collect() })
+    }
+
+    fn result(&self, total: Option<Sample>) -> Result<Sample, LearnError> {
+        Ok(total.unwrap_or_default())
+    }
+}
+
+/// `sample` with its parameters checked: `segment`, `seed`, and the `most` rows. The last column holds the lots of the rows.
+///
+/// # Errors
+/// A parameter is wrong.
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
+    Ok(Box::new(Erased(Once(params::<Pass>(spec)?))))
+}

@@ -1,0 +1,225 @@
+//! The steps of an assessment: a count of rows and slices, then the measurements of some cases side by side, wave after wave.
+
+use serde::{Deserialize, Serialize};
+
+use super::cases::{Case, Cases, Common, MOST_SLICES};
+use super::{Assessed, Measured, Values};
+use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
+use crate::metrics::formula::Total;
+use crate::metrics::{DEFAULT_PER_PASS, MetricsOutput};
+use crate::shard::EncodedShard;
+use crate::statistics::{Runs, merge_runs};
+
+/// Cases of a wave at most, however few rows they have.
+const AT_ONCE: usize = 256;
+
+/// Measurements of `A`, one for each model, over cases.
+pub(super) struct Waves<A> {
+    pub each: Vec<A>,
+    pub cases: Cases,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct State<S> {
+    /// Cases to come with their rows, the next one last.
+    waiting: Vec<(Case, u64)>,
+    /// None before the rows are counted.
+    wave: Vec<(Case, S)>,
+    found: Assessed,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Partial<P> {
+    /// Rows, and those of each slice.
+    Count(u64, Vec<Runs<Values, u64>>),
+    /// Of each case what its measurement asks, and its terms.
+    Wave(Vec<(Option<P>, Vec<Option<Total>>)>),
+    Unfit,
+}
+
+impl<P: Merge> Merge for Partial<P> {
+    fn merge(&mut self, right: Self) {
+        match (self, right) {
+            (Partial::Count(rows, slicings), Partial::Count(more, others)) => {
+                *rows += more;
+                for (slices, others) in slicings.iter_mut().zip(others) {
+                    merge_runs(slices, others);
+                    slices.truncate(MOST_SLICES + 1);
+                }
+            }
+            (Partial::Wave(left), Partial::Wave(right)) => {
+                for (left, right) in left.iter_mut().zip(right) {
+                    left.0.merge(right.0);
+                    left.1.merge(right.1);
+                }
+            }
+            (left, _) => *left = Partial::Unfit,
+        }
+    }
+}
+
+/// A case in one shard.
+struct Made<L> {
+    case: Case,
+    rows: EncodedShard,
+    totals: Vec<Option<Total>>,
+    local: L,
+}
+
+#[derive(Default)]
+pub(super) struct Local<L> {
+    common: Common,
+    wave: Vec<Made<L>>,
+}
+
+impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
+    fn plan(&self, state: &mut State<A::State>, rows: u64, slicings: Vec<Runs<Values, u64>>) -> Result<(), LearnError> {
+        state.waiting = self.cases.whole().map(|case| (case, rows)).collect();
+        for (slicing, slices) in slicings.into_iter().enumerate() {
+            if slices.len() > MOST_SLICES {
+                let names: Vec<&str> = self.cases.asked.slices[slicing].iter().map(|at| self.cases.names[*at].as_str()).collect();
+                let names = names.join(",");
+                return Err(LearnError::Data(format!(
+                    "`{names}` has more than {MOST_SLICES} slices: make fewer groups of it in `prepare`"
+                )));
+            }
+            state.waiting.extend(slices.into_iter().map(|(values, rows)| (Case::Slice(slicing, values), rows)));
+        }
+        state.waiting.reverse();
+        Ok(())
+    }
+
+    fn next_wave(&self, state: &mut State<A::State>) -> Result<(), LearnError> {
+        let mut room = DEFAULT_PER_PASS / self.cases.outputs.max(1) as u64;
+        while let Some((case, rows)) =
+            state.waiting.pop_if(|(_, rows)| state.wave.is_empty() || (*rows <= room && state.wave.len() < AT_ONCE))
+        {
+            room = room.saturating_sub(rows);
+            let start = self.each[case.model()].start()?;
+            state.wave.push((case, start));
+        }
+        Ok(())
+    }
+
+    /// Notes what a case came to.
+    fn keep(&self, found: &mut Assessed, case: Case, mut output: MetricsOutput, totals: &[Total]) {
+        let segment = self.cases.asked.segment.name();
+        let mut measured = Measured {
+            rows: output.rows.remove(segment).unwrap_or_default(),
+            metrics: output.segments.remove(segment).unwrap_or_default(),
+            undefined: output.undefined.remove(segment).unwrap_or_default(),
+        };
+        for (name, formula) in &self.cases.asked.measures.formulas {
+            let value = formula.value(totals);
+            measured.metrics.insert(name.clone(), value.ok());
+            measured.undefined.extend(value.err().map(|why| (name.clone(), why.to_owned())));
+        }
+        match case {
+            Case::Model(model) => found.models[model] = measured,
+            Case::Slice(slicing, values) => found.slices[slicing].push((values, measured)),
+            Case::Replicate(replicate) => found.replicates[replicate as usize] = measured,
+            Case::Shuffled { feature, repeat } => found.shuffled[feature][repeat as usize] = measured,
+        }
+    }
+}
+
+impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Algorithm for Waves<A> {
+    type State = State<A::State>;
+    /// No case: rows are counted.
+    type Message = Vec<(Case, A::Message)>;
+    type Chapter = ();
+    type Local = Local<A::Local>;
+    type Partial = Partial<A::Partial>;
+    type Output = Assessed;
+
+    fn start(&self) -> Result<Self::State, LearnError> {
+        let asked = &self.cases.asked;
+        let blank = |count: usize| vec![Measured::default(); count];
+        let found = Assessed {
+            models: blank(self.each.len()),
+            slices: vec![Vec::new(); asked.slices.len()],
+            replicates: blank(asked.replicates as usize),
+            shuffled: vec![blank(asked.repeats as usize); if asked.repeats > 0 { asked.features } else { 0 }],
+        };
+        Ok(State { waiting: Vec::new(), wave: Vec::new(), found })
+    }
+
+    fn message(&self, state: &Self::State) -> Self::Message {
+        state.wave.iter().map(|(case, state)| (case.clone(), self.each[case.model()].message(state))).collect()
+    }
+
+    fn advance(&self, wave: &Self::Message, _: &[()], shard: &EncodedShard, local: &mut Self::Local) {
+        let mut before = std::mem::take(&mut local.wave);
+        before.retain(|made| wave.iter().any(|(case, _)| *case == made.case));
+        if shard.range(self.cases.asked.segment).is_empty() || !self.cases.fits(shard) {
+            return;
+        }
+        let segment = shard.segment(self.cases.asked.segment);
+        for (case, message) in wave {
+            let kept = before.iter().position(|made| made.case == *case).map(|at| before.swap_remove(at));
+            let mut made = kept.unwrap_or_else(|| {
+                let (rows, totals) = self.cases.make(case, &segment, &mut local.common);
+                Made { case: case.clone(), rows, totals, local: A::Local::default() }
+            });
+            self.each[case.model()].advance(message, &[], &made.rows, &mut made.local);
+            local.wave.push(made);
+        }
+    }
+
+    fn local_bytes(&self, local: &Self::Local) -> usize {
+        let of = |made: &Made<A::Local>| made.rows.bytes() + self.each[made.case.model()].local_bytes(&made.local);
+        local.common.bytes() + local.wave.iter().map(of).sum::<usize>()
+    }
+
+    fn partial(&self, wave: &Self::Message, _: &[()], shard: &EncodedShard, local: &Self::Local) -> Option<Self::Partial> {
+        if shard.range(self.cases.asked.segment).is_empty() {
+            return None;
+        }
+        if !self.cases.fits(shard) {
+            return Some(Partial::Unfit);
+        }
+        if wave.is_empty() {
+            let rows = shard.segment(self.cases.asked.segment);
+            let count = |slicing| {
+                let slices = self.cases.slices(slicing, &rows).into_iter().take(MOST_SLICES + 1);
+                slices.map(|(values, rows)| (values, rows.len() as u64)).collect()
+            };
+            return Some(Partial::Count(rows.rows as u64, (0..self.cases.asked.slices.len()).map(count).collect()));
+        }
+        let of = |((case, message), made): (&(Case, A::Message), &Made<A::Local>)| {
+            (self.each[case.model()].partial(message, &[], &made.rows, &made.local), made.totals.clone())
+        };
+        Some(Partial::Wave(wave.iter().zip(&local.wave).map(of).collect()))
+    }
+
+    fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<Progress, LearnError> {
+        match total {
+            None => return Ok(Progress::Done),
+            Some(Partial::Unfit) => {
+                return Err(LearnError::Data("rows cannot be measured: their columns are not those of the model".into()));
+            }
+            Some(Partial::Count(rows, slicings)) => self.plan(state, rows, slicings)?,
+            Some(Partial::Wave(totals)) => {
+                for ((case, mut own), (total, terms)) in std::mem::take(&mut state.wave).into_iter().zip(totals) {
+                    let measurement = &self.each[case.model()];
+                    match measurement.update(&mut own, total)? {
+                        Progress::Continue => state.wave.push((case, own)),
+                        Progress::Done => {
+                            let terms: Vec<Total> = terms.into_iter().flatten().collect();
+                            self.keep(&mut state.found, case, measurement.finish(own)?, &terms);
+                        }
+                    }
+                }
+            }
+        }
+        if state.wave.is_empty() {
+            self.next_wave(state)?;
+        }
+        Ok(if state.wave.is_empty() { Progress::Done } else { Progress::Continue })
+    }
+
+    fn finish(&self, mut state: Self::State) -> Result<Assessed, LearnError> {
+        state.found.slices.iter_mut().for_each(|slices| slices.sort_by(|a, b| a.0.cmp(&b.0)));
+        Ok(state.found)
+    }
+}

@@ -1,0 +1,101 @@
+//! How certain a metric is, and whether one model is better than another over the same rows.
+
+use serde::{Deserialize, Serialize};
+
+use crate::distributions::{normal_below, normal_quantile};
+use crate::statistics::compensated::Compensated;
+
+/// The percentile interval of replicates of a bootstrap (Efron and Tibshirani 1993, chapter 13), interpolated linearly. None if more than
+/// a tenth of them have no value: the others would not speak for all.
+pub fn interval(replicates: &[Option<f64>], level: f64) -> Option<[f64; 2]> {
+    let mut values: Vec<f64> = replicates.iter().copied().flatten().collect();
+    if values.len() < 2 || 10 * values.len() < 9 * replicates.len() {
+        return None;
+    }
+    values.sort_by(f64::total_cmp);
+    let at = |share: f64| {
+        let place = share * (values.len() - 1) as f64;
+        let below = (place as usize).min(values.len() - 2);
+        values[below] + (values[below + 1] - values[below]) * (place - below as f64)
+    };
+    Some([at((1.0 - level) / 2.0), at((1.0 + level) / 2.0)])
+}
+
+/// Mean and standard deviation (ddof 0, as scikit-learn's `std_test_score`); none unless every one is there.
+pub fn mean_and_deviation(values: &[Option<f64>]) -> Option<(f64, f64)> {
+    let values: Vec<f64> = values.iter().copied().collect::<Option<_>>().filter(|values: &Vec<f64>| !values.is_empty())?;
+    let mean = values.iter().sum::<f64>() / values.len() as f64;
+    let squares = values.iter().map(|value| (value - mean) * (value - mean)).sum::<f64>();
+    Some((mean, (squares / values.len() as f64).sqrt()))
+}
+
+/// A metric of a second model less that of a first.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Difference {
+    /// Over all rows.
+    pub difference: f64,
+    /// Where it lies at the level that was asked for.
+    pub interval: [f64; 2],
+    /// How likely so large a difference, of either sign, is between models that are equally good.
+    pub p_value: f64,
+    /// `bootstrap` or `delong`.
+    pub test: String,
+}
+
+impl Difference {
+    /// From replicates of both models that drew the same rows.
+    pub fn paired(difference: f64, first: &[Option<f64>], second: &[Option<f64>], level: f64) -> Option<Self> {
+        let apart: Vec<Option<f64>> = first.iter().zip(second).map(|(a, b)| Some((*b)? - (*a)?)).collect();
+        let count = |is: fn(f64) -> bool| apart.iter().flatten().filter(|x| is(**x)).count();
+        let against = count(|x| x <= 0.0).min(count(|x| x >= 0.0));
+        let p_value = (2.0 * (against + 1) as f64 / (count(|_| true) + 1) as f64).min(1.0);
+        Some(Self { difference, interval: interval(&apart, level)?, p_value, test: "bootstrap".into() })
+    }
+
+    /// Of the areas under the ROC curves of two scores of independent rows without weights. None with fewer than two rows of a class.
+    /// Source: DeLong, DeLong and Clarke-Pearson (1988).
+    pub fn delong(first: &[f64], second: &[f64], is_positive: &[bool], level: f64) -> Option<Self> {
+        let (first, second) = (placements(first, is_positive), placements(second, is_positive));
+        let of = |class: bool| {
+            let apart = || (0..first.len()).filter(move |row| is_positive[*row] == class).map(|row| second[row] - first[row]);
+            let rows = apart().count() as f64;
+            let mean = Compensated::of(apart()).value() / rows;
+            let squares = Compensated::of(apart().map(|x| (x - mean) * (x - mean))).value();
+            (rows >= 2.0).then(|| (mean, squares / (rows - 1.0) / rows))
+        };
+        let ((difference, of_positive), (_, of_negative)) = (of(true)?, of(false)?);
+        let error = (of_positive + of_negative).sqrt();
+        let half = normal_quantile((1.0 + level) / 2.0) * error;
+        let p_value =
+            if error > 0.0 { 2.0 * normal_below(-difference.abs() / error) } else { f64::from(u8::from(difference == 0.0)) };
+        Some(Self { difference, interval: [difference - half, difference + half], p_value, test: "delong".into() })
+    }
+
+    /// `better` or `worse` of the second model where the interval leaves 0 out, else `unclear`.
+    pub fn verdict(&self, higher_is_better: bool) -> &'static str {
+        match (self.interval[0] > 0.0, self.interval[1] < 0.0) {
+            (false, false) => "unclear",
+            (is_higher, _) if is_higher == higher_is_better => "better",
+            _ => "worse",
+        }
+    }
+}
+
+/// Of each row the share of the other class that it is ranked rightly against; ties count half.
+fn placements(scores: &[f64], is_positive: &[bool]) -> Vec<f64> {
+    let mut order: Vec<usize> = (0..scores.len()).collect();
+    order.sort_unstable_by(|a, b| scores[*a].total_cmp(&scores[*b]));
+    let classes = |rows: &[usize]| {
+        let positive = rows.iter().filter(|row| is_positive[**row]).count();
+        (positive as f64, (rows.len() - positive) as f64)
+    };
+    let (all, mut below, mut out) = (classes(&order), (0.0, 0.0), vec![0.0; scores.len()]);
+    for tied in order.chunk_by(|a, b| scores[*a] == scores[*b]) {
+        let own = classes(tied);
+        for row in tied {
+            out[*row] = if is_positive[*row] { (below.1 + 0.5 * own.1) / all.1 } else { 1.0 - (below.0 + 0.5 * own.0) / all.0 };
+        }
+        below = (below.0 + own.0, below.1 + own.1);
+    }
+    out
+}

@@ -1,0 +1,36 @@
+//! What one row adds to a metric of numbers, from its prediction `f` and its target `y`; NaN where that is not defined. They are computed
+//! only where they are asked for. Source: scikit-learn's `metrics`, "Regression metrics".
+
+use crate::math::{ln, log1p};
+
+pub(super) fn relative(f: f64, y: f64) -> f64 {
+    if y == 0.0 { f64::NAN } else { ((y - f) / y).abs() }
+}
+
+pub(super) fn squared_log(f: f64, y: f64) -> f64 {
+    let error = if f > -1.0 && y > -1.0 { log1p(y) - log1p(f) } else { f64::NAN };
+    error * error
+}
+
+pub(super) fn poisson(f: f64, y: f64) -> f64 {
+    match () {
+        () if f <= 0.0 || y < 0.0 => f64::NAN,
+        () if y == 0.0 => 2.0 * f,
+        () => 2.0 * (y * ln(y / f) - y + f),
+    }
+}
+
+pub(super) fn gamma(f: f64, y: f64) -> f64 {
+    if f > 0.0 && y > 0.0 { 2.0 * (ln(f / y) + y / f - 1.0) } else { f64::NAN }
+}
+
+/// Of the power 1.5, where it is 4·(√y − √f)² / √f.
+pub(super) fn tweedie(f: f64, y: f64) -> f64 {
+    let apart = y.sqrt() - f.sqrt();
+    if f > 0.0 { 4.0 * apart * apart / f.sqrt() } else { f64::NAN }
+}
+
+pub(super) fn pinball<const PERCENT: u8>(f: f64, y: f64) -> f64 {
+    let quantile = f64::from(PERCENT) / 100.0;
+    if y >= f { quantile * (y - f) } else { (1.0 - quantile) * (f - y) }
+}

@@ -1,0 +1,54 @@
+//! What the rows of the highest scores hold: gains, lift, and how far the classes lie apart. It follows a ranking from the top, and knows
+//! the totals beforehand.
+
+use serde::{Deserialize, Serialize};
+
+use super::sums::ratio;
+use super::table::Outcome;
+
+/// Shares of all rows at which gains are taken, in percent.
+const PERCENTS: [u8; 5] = [1, 5, 10, 20, 50];
+
+/// A ranking down to some score.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Tops {
+    /// Weights of the positive and the negative rows: all, and those met.
+    all: (f64, f64),
+    met: (f64, f64),
+    /// The largest difference of the shares of both classes that were met.
+    apart: f64,
+    /// Weight of the positive rows within each of [`PERCENTS`].
+    found: [f64; PERCENTS.len()],
+}
+
+impl Tops {
+    pub fn new(positive: f64, negative: f64) -> Self {
+        Self { all: (positive, negative), ..Self::default() }
+    }
+
+    /// Takes in the rows of the next lower score. Where a share ends among them, they count in part.
+    pub fn take(&mut self, positive: f64, negative: f64) {
+        let (before, own) = (self.met.0 + self.met.1, positive + negative);
+        if positive > 0.0 {
+            for (found, percent) in self.found.iter_mut().zip(PERCENTS) {
+                let room = (self.all.0 + self.all.1) * f64::from(percent) / 100.0 - before;
+                *found += positive * (room / own).clamp(0.0, 1.0);
+            }
+        }
+        self.met = (self.met.0 + positive, self.met.1 + negative);
+        self.apart = self.apart.max((self.met.0 / self.all.0 - self.met.1 / self.all.1).abs());
+    }
+
+    pub fn ks(&self) -> Outcome {
+        if self.all.0 > 0.0 && self.all.1 > 0.0 { Ok(self.apart) } else { Err("the segment has one class only") }
+    }
+
+    pub fn gains<const PERCENT: u8>(&self) -> Outcome {
+        let at = PERCENTS.iter().position(|percent| *percent == PERCENT).ok_or("gains are not taken at this share")?;
+        ratio(self.found[at], self.all.0, "no row is positive")
+    }
+
+    pub fn lift<const PERCENT: u8>(&self) -> Outcome {
+        Ok(self.gains::<PERCENT>()? * 100.0 / f64::from(PERCENT))
+    }
+}

@@ -1,0 +1,96 @@
+//! Searches over functions whose best point is known.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use serde_json::json;
+
+use super::*;
+
+fn range(path: &str, low: f64, high: f64) -> Axis {
+    Axis { path: path.into(), learners: vec![0], domain: Domain::Range(Interval { low, high, log: false, whole: false }) }
+}
+
+fn choices(path: &str, learners: &[usize], count: u32) -> Axis {
+    Axis { path: path.into(), learners: learners.to_vec(), domain: Domain::Choices((0..count).map(Into::into).collect()) }
+}
+
+fn plan(method: Method, axes: &[Axis], trials: usize) -> Plan<'_> {
+    Plan { method, space: Space { learners: 1, axes }, trials, at_once: usize::MAX, folds: 1, prune: false, seed: 1 }
+}
+
+/// The trials, the best first, and how many each round had.
+fn run(plan: Plan<'_>, has_time: bool, score: impl Fn(&Candidate) -> Option<f64>) -> (Vec<Trial>, Vec<usize>) {
+    let (mut search, mut sizes) = (Search::new(plan), Vec::new());
+    while let Some(round) = search.ask(has_time) {
+        sizes.push(round.trials.len());
+        for trial in round.folds.flat_map(|_| round.trials.clone()) {
+            search.tell(trial, score(&search.trials()[trial].candidate));
+        }
+    }
+    (search.ranking().into_iter().map(|at| search.trials()[at].clone()).collect(), sizes)
+}
+
+fn x(candidate: &Candidate) -> Option<f64> {
+    candidate.settings["x"].as_f64()
+}
+
+#[test]
+fn a_grid_has_every_combination_of_what_each_learner_takes() {
+    let axes = [choices("x", &[0, 1], 2), choices("y", &[1], 3)];
+    let space = Space { learners: 3, axes: &axes };
+    let learners: Vec<usize> = space.grid(100).iter().map(|point| point.learner).collect();
+    assert_eq!((space.size(), learners), (Some(9), vec![0, 0, 1, 1, 1, 1, 1, 1, 2]));
+    assert_eq!(json!(space.grid(100)[3].settings), json!({"x": 0, "y": 1}));
+}
+
+#[test]
+fn steps_are_numbers_that_can_be_typed() {
+    let tens = Interval { low: 1e-4, high: 1.0, log: true, whole: false };
+    assert_eq!(json!(tens.steps(5)), json!([1e-4, 1e-3, 0.01, 0.1, 1.0]));
+    let few = Interval { low: 2.0, high: 4.0, log: false, whole: true };
+    assert_eq!(json!([few.steps(9), [few.at(0.0), few.at(0.34), few.at(1.0)]]), json!([[2, 3, 4], [2, 3, 4]]));
+}
+
+#[test]
+fn nothing_is_tried_twice() {
+    let axes =
+        [Axis { domain: Domain::Range(Interval { low: 1.0, high: 14.0, log: false, whole: true }), ..range("x", 0.0, 1.0) }];
+    for method in [Method::Random, Method::Tpe, Method::Halving] {
+        let found: Vec<f64> = run(plan(method, &axes, 30), true, x).0.iter().filter_map(|trial| x(&trial.candidate)).collect();
+        assert_eq!(found, (1..=14).rev().map(f64::from).collect::<Vec<_>>(), "{method:?}");
+    }
+}
+
+#[test]
+fn halving_keeps_a_third_and_ends_with_whole_models() {
+    let axes = [choices("x", &[0], 30)];
+    for (has_time, expected) in [(true, vec![30, 10, 4, 2]), (false, vec![30, 1])] {
+        let (trials, sizes) = run(plan(Method::Halving, &axes, 30), has_time, x);
+        assert_eq!((sizes, x(&trials[0].candidate), trials[0].parts, trials[29].parts), (expected, Some(29.0), 1, 27));
+    }
+}
+
+#[test]
+fn the_worse_half_stops_after_each_fold_and_failures_come_last() {
+    let axes = [choices("x", &[0], 17)];
+    let plan = Plan { folds: 4, prune: true, ..plan(Method::Grid, &axes, 17) };
+    let (trials, sizes) = run(plan, true, |point| x(point).filter(|x| *x < 16.0));
+    assert_eq!((sizes, x(&trials[0].candidate), &trials[16].scores), (vec![17, 8, 4, 4], Some(15.0), &vec![None]));
+}
+
+/// Branin's function, whose least value is 0.397887 (Dixon and Szegő 1978).
+#[test]
+fn tpe_comes_nearer_than_chance() {
+    use std::f64::consts::PI;
+    let axes = [range("x", -5.0, 10.0), range("y", 0.0, 15.0)];
+    let branin = |point: &Candidate| {
+        let (x, y) = (x(point)?, point.settings["y"].as_f64()?);
+        let valley = y - 5.1 / (4.0 * PI * PI) * x * x + 5.0 / PI * x - 6.0;
+        Some(-(valley * valley + 10.0 * (1.0 - 1.0 / (8.0 * PI)) * crate::math::cos(x) + 10.0))
+    };
+    let regret = |method| {
+        let of = |seed| -run(Plan { seed, ..plan(method, &axes, 50) }, true, branin).0[0].scores[0].unwrap() - 0.397_887;
+        (0..40).map(of).sum::<f64>() / 40.0
+    };
+    let (guided, blind) = (regret(Method::Tpe), regret(Method::Random));
+    assert!(guided < 0.5 * blind, "{guided} beside {blind}");
+}

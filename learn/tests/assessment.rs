@@ -1,0 +1,98 @@
+//! Shared passes beside single fits, decisions over more scores than there are cells, draws by row, and DeLong's test beside R.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+mod common;
+
+use common::{Lcg, Rows, assert_independent_of_workers, program, run};
+use serde_json::{Value, json};
+use sheaf_learn::decision::scores::Scores;
+use sheaf_learn::decision::threshold::Threshold;
+use sheaf_learn::math::sigmoid;
+use sheaf_learn::metrics::assess::{Assessed, Assessment};
+use sheaf_learn::metrics::intervals::Difference;
+use sheaf_learn::model::{LinearModel, Model, Task};
+use sheaf_learn::shard::{Column, Segment};
+
+const NAMES: [&str; 3] = ["a", "b", "lot"];
+
+/// Two columns that tell the class, and the numbers of the rows.
+fn rows(count: usize, segment: Segment) -> Rows {
+    let mut random = Lcg(5);
+    let mut draw = || f64::from(random.next()) / 4_294_967_296.0;
+    let a: Vec<f64> = (0..count).map(|_| 6.0 * draw() - 3.0).collect();
+    let b: Vec<f64> = a.iter().map(|a| a + 9.0 * draw() * draw()).collect();
+    let target = a.iter().zip(&b).map(|(a, b)| f64::from(u8::from(draw() < sigmoid(2.0 * a - b)))).collect();
+    let columns = vec![Column::F64(a.into()), Column::F64(b.into()), Column::F64((0..count).map(|row| row as f64).collect())];
+    Rows { segments: vec![segment; count], columns, target: Some(target), ..Rows::default() }
+}
+
+fn model() -> Model {
+    Model::Linear(LinearModel { task: Task::Binary, intercept: 0.0, coefficients: vec![2.0, -1.0] })
+}
+
+#[test]
+fn penalties_in_one_pass_give_the_models_of_single_fits() {
+    let shards = rows(3_000, Segment::Train).shards(256);
+    let penalties = [(0.0, 1.0), (0.0, 0.0), (0.0, 1e-7), (0.0, 1e-4), (0.0, 0.01), (1e-5, 0.0), (0.02, 0.01), (5.0, 0.0)];
+    for algorithm in ["logistic_regression", "linear_regression"] {
+        for shared in [json!({}), json!({"standardization": false, "fit_intercept": false}), json!({"solver": "lbfgs"})] {
+            let each = penalties.map(|(l1, l2)| {
+                let mut params = shared.clone();
+                (params["l1"], params["l2"]) = (json!(l1), json!(l2));
+                params
+            });
+            let together = program("penalties", json!({"algorithm": algorithm, "each": each}), &NAMES);
+            let together = assert_independent_of_workers(&*together, &shards);
+            for (params, found) in each.iter().zip(together.as_array().unwrap()) {
+                let alone = run(&*program(algorithm, params.clone(), &NAMES), &shards);
+                let of = |fit: &Value, at: usize| fit["model"]["linear"]["coefficients"][at].as_f64().unwrap();
+                assert!((0..3).all(|at| (of(found, at) - of(&alone, at)).abs() < 1e-5), "{params}: {found} beside {alone}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_threshold_among_more_scores_than_cells_is_as_good_as_the_best() {
+    let rows = rows(100_000, Segment::Validation);
+    let scores = program("scores", json!({"model": model(), "features": 2, "terms": []}), &NAMES);
+    let scores: Scores = serde_json::from_value(run(&*scores, &rows.shards(30_000))).unwrap();
+    let chosen = Threshold::Recall(0.9).choose(&scores, None).unwrap();
+    let is_found = |row: &&usize| {
+        sigmoid(2.0 * rows.columns[0].number(**row).unwrap() - rows.columns[1].number(**row).unwrap()) >= chosen.threshold
+    };
+    let positive: Vec<usize> = (0..100_000).filter(|row| rows.target.as_ref().unwrap()[*row] == 1.0).collect();
+    let recall = positive.iter().filter(is_found).count() as f64 / positive.len() as f64;
+    assert!(Some(recall) == chosen.recall && (0.9..0.9005).contains(&recall), "{recall}, {chosen:?}");
+}
+
+#[test]
+fn rows_draw_by_their_lots_in_whatever_shards_they_stand() {
+    let rows = rows(5_000, Segment::Test);
+    let asked = Assessment::of(Task::Binary, vec![model()], 2, Segment::Test, vec!["auc".into(), "recall".into()]);
+    // More than one wave.
+    let assess = program("assess", json!(Assessment { lots: Some(2), replicates: 300, ..asked }), &NAMES);
+    let found = assert_independent_of_workers(&*assess, &rows.shards(700));
+    assert_eq!(found, run(&*assess, &rows.shards(5_000)));
+    let found: Assessed = serde_json::from_value(found).unwrap();
+    // The number of drawn rows is a Poisson variable, whose variance is its mean.
+    let variance = found.replicates.iter().map(|drawn| drawn.rows.abs_diff(5_000).pow(2)).sum::<u64>() / 300;
+    assert!((4_000..6_000).contains(&variance), "{variance}");
+}
+
+/// R with pROC 1.18.0: `i = 0:299; y = (i*37) %% 10 < 3; a = (i*53) %% 41 + 12*y; b = (i*29) %% 23 + a %/% 4 + 9*y;
+/// roc.test(roc(y, b), roc(y, a), method = "delong")`.
+#[test]
+fn delong_agrees_with_proc() {
+    let y = |i: u32| u32::from(i * 37 % 10 < 3);
+    let a = |i: u32| i * 53 % 41 + 12 * y(i);
+    let (first, second): (Vec<f64>, Vec<f64>) =
+        (0..300).map(|i| (f64::from(a(i)), f64::from(i * 29 % 23 + a(i) / 4 + 9 * y(i)))).unzip();
+    let classes: Vec<bool> = (0..300).map(|i| y(i) == 1).collect();
+    let test = Difference::delong(&first, &second, &classes, 0.95).unwrap();
+    let expected = [0.091_613_756_613_757, 0.036_842_510_762_432, 0.146_385_002_465_081, 0.001_044_134_804_329];
+    let found = [test.difference, test.interval[0], test.interval[1], test.p_value];
+    assert!(found.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-12), "{test:?}");
+    let same = Difference::delong(&first, &first, &classes, 0.95).unwrap();
+    assert_eq!((test.verdict(true), same.verdict(true), same.p_value), ("better", "unclear", 1.0));
+}

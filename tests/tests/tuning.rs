@@ -1,0 +1,168 @@
+//! Searches and all that is found of their winners: the same on any cluster, through kills, and when they are made again from a record. Their
+//! numbers stand beside those of other libraries in `python/tests`.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use sheaf_tests::shapes::Shape;
+use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
+
+const JOB: &str = "version: 1
+name: tuned
+shard_rows: 128
+tables: {rows: data/}
+columns: {target: label, key: id, ignore: [price, part]}
+split: {test: 0.2}
+features: [{impute: age}, {one_hot: city}]
+train:
+  - {algorithm: logistic_regression}
+  - {algorithm: gradient_boosting, objective: binary, trees: 3, max_leaves: 4}
+tune:
+  trials: 12
+  folds: 2
+  maximize: profit
+  space:
+    train[0].l2: {log: [1e-4, 10]}
+    train.learning_rate: {uniform: [0.1, 0.9]}
+    features.impute.strategy: [mean, median]
+evaluate:
+  metrics: [auc, {profit: sum(CASE WHEN prediction AND target THEN price WHEN prediction THEN -5 END)}]
+  calibrate: isotonic
+  threshold: {maximize: profit}
+  confidence: {replicates: 20}
+  slices: [[city, flag]]
+  fairness: part
+  explain: true
+publish: {model: tuned}
+";
+
+fn sheaf() -> Sheaf {
+    let sheaf = Sheaf::new(PROGRAM);
+    write_parts(&sheaf.folder().join("data"), 11, 1200);
+    sheaf.write("job.yaml", JOB);
+    sheaf
+}
+
+/// All of a result that no clock decides.
+fn essence(mut result: Value) -> Vec<Value> {
+    result["tune"]["trials"].as_array_mut().unwrap().iter_mut().for_each(|trial| trial["seconds"] = Value::Null);
+    let parts = ["tune", "metrics", "folds", "decision", "intervals", "slices", "fairness", "explanation"];
+    assert!(parts.iter().all(|key| result[key].is_object()), "{result:#}");
+    parts.iter().map(|key| result[key].clone()).chain([result["model"]["sha256"].clone()]).collect()
+}
+
+#[test]
+fn the_same_on_any_cluster() {
+    let sheaf = sheaf();
+    let expected = essence(sheaf.run_job("job.yaml", "store", &["--memory", "64KiB", "--paranoid"]).json());
+    for shape in Shape::all() {
+        assert_eq!(essence(shape.run_job(&sheaf, "job.yaml", "store", &[]).json()), expected, "{shape}");
+    }
+}
+
+#[test]
+fn a_worker_dies_every_two_seconds_and_the_coordinator_twice() {
+    let expected = essence(sheaf().run_job("job.yaml", "store", &["--workers", "1"]).json());
+    let mut cluster = Cluster::start(Path::new(PROGRAM), Setup::workers(2).coordinator(&["--checkpoint-every", "1ms"]));
+    cluster.announce(&["not in the cluster", "crashing", "lost", "disconnected", "shard failed"]);
+    write_parts(&cluster.folder().join("data"), 11, 1200);
+    cluster.write("job.yaml", JOB);
+    let crash = [("SHEAF_CRASH_AT", "after-trial#4")];
+    cluster.kill_coordinator();
+    cluster.start_coordinator_with(&crash);
+    let job = cluster.submit("job.yaml", &[]);
+    let mut next_kill = Instant::now();
+    let mut storm = |cluster: &mut Cluster| {
+        if job.entered("tune") && Instant::now() >= next_kill {
+            cluster.kill_worker(1);
+            cluster.start_worker(1);
+            next_kill = Instant::now() + Duration::from_secs(2);
+        }
+    };
+    for (least, next) in [(4, &crash[..]), (8, &[])] {
+        cluster.until("a crash within the search", |cluster| {
+            storm(cluster);
+            cluster.coordinator().exited()
+        });
+        // A leader that had lost the trials before it would have made the same four again.
+        let kept = std::fs::read_dir(cluster.folder().join(format!("store/jobs/{}/checkpoints", job.id))).unwrap();
+        assert!(kept.filter(|file| file.as_ref().unwrap().file_name().to_string_lossy().starts_with("trials-")).count() >= least);
+        cluster.start_coordinator_with(next);
+    }
+    cluster.until("the end of the search", |cluster| {
+        storm(cluster);
+        job.end()
+    });
+    assert_eq!(essence(cluster.show(&job)["result"].take()), expected);
+    let shown = cluster.run(&["jobs", "show", &job.id]).succeeded().stdout;
+    assert!(
+        ["12 trials (tpe) over 2 folds", "the greatest profit", "test rows by city,flag"].iter().all(|part| shown.contains(part)),
+        "{shown}"
+    );
+    cluster.finish();
+}
+
+#[test]
+fn a_model_is_made_again_from_its_record_wherever_its_data_lies() {
+    let sheaf = sheaf();
+    sheaf.run_job("job.yaml", ".sheaf", &[]);
+    std::fs::rename(sheaf.folder().join("data"), sheaf.folder().join("archive")).unwrap();
+    write_parts(&sheaf.folder().join("data"), 12, 1200);
+    let again = |more: &[&str]| sheaf.run(&[&["models", "reproduce", "tuned@1", "--quiet", "--workers", "3"], more].concat());
+    assert_eq!(again(&["--table", "rows=archive/", "-o", "json"]).succeeded().json()["same"], true);
+    let other = again(&[]);
+    assert!(other.code == 8 && other.stdout.contains("another model") && other.stdout.contains("the data"), "{other:?}");
+    assert_eq!(sheaf.run(&["models", "show", "tuned@2"]).code, 3);
+}
+
+#[test]
+fn a_released_model_says_what_has_changed_since() {
+    let sheaf = Sheaf::new(PROGRAM);
+    let released = concat!(env!("CARGO_MANIFEST_DIR"), "/data/released");
+    assert!(std::process::Command::new("cp").args(["-r", released]).arg(sheaf.folder()).status().unwrap().success());
+    let table = "transactions=released/transactions.parquet";
+    let found = sheaf.run(&["models", "reproduce", "linear@1", "--store", "released", "--table", table, "-o", "json"]).json();
+    assert!(found["changes"][0].as_str().unwrap().starts_with("numeric version 5: trees"), "{found}");
+}
+
+#[test]
+fn rankings_and_clusters_are_searched_sliced_and_drawn_too() {
+    let sheaf = sheaf();
+    let ranking = ("ndcg@5", "target: label, query: shop", "gradient_boosting, objective: lambdarank", "train.trees: [1, 4]");
+    for (metric, roles, learner, space) in [ranking, ("silhouette", "ignore: [label, shop]", "kmeans, k: 2", "train.k: [2, 5]")] {
+        let job = format!(
+            "version: 1\nname: other\nshard_rows: 128\ntables: {{rows: data/}}
+prepare: SELECT id, id % 100 AS shop, amount, flag, label FROM rows
+columns: {{key: id, {roles}}}\nsplit: {{test: 0.4}}\ntrain: {{algorithm: {learner}}}\ntune: {{folds: 2, space: {{{space}}}}}
+evaluate: {{metrics: [{metric}, {{n: count(*)}}], confidence: {{replicates: 40}}, slices: flag, explain: true}}"
+        );
+        sheaf.write("job.yaml", &job);
+        let result = sheaf.run_job("job.yaml", "store", &[]).json();
+        let ends = &result["intervals"]["metrics"][metric];
+        let [low, value, high] = [&ends[0], &result["metrics"]["test"][metric], &ends[1]].map(|x| x.as_f64().unwrap());
+        assert!(low < value && value < high, "{metric}: {low} {value} {high}");
+        let sliced =
+            result["slices"]["test"]["flag"].as_array().unwrap().iter().map(|slice| slice["metrics"]["n"].as_f64().unwrap());
+        assert_eq!(Some(sliced.sum()), result["rows"]["test"].as_f64());
+        // Labels follow from both features, distances from the one with large numbers.
+        let first = &result["explanation"]["importance"][0];
+        assert!(first["mean"].as_f64() > Some(0.0) && (metric != "silhouette" || first["feature"] == "amount"), "{first}");
+    }
+}
+
+#[test]
+fn the_example_runs_and_its_report_has_every_part() {
+    let sheaf = Sheaf::new(PROGRAM);
+    sheaf.write("tuned.yaml", include_str!("../../examples/card-fraud/tuned.yaml"));
+    sheaf.run(&["data", "generate", "card-fraud", "--rows", "30000", "--seed", "7", "--out", "data/transactions"]).succeeded();
+    let result = sheaf.run_job("tuned.yaml", "store", &["--set", "train.trees=18", "--report", "report.html"]).json();
+    assert_eq!(json!([result["limits"][0]["passed"], result["model"]["version"]]), json!([true, 1]));
+    let page = std::fs::read_to_string(sheaf.folder().join("report.html")).unwrap();
+    for part in ["12 trials (halving)", "the greatest saved", "95 % intervals", "disparate_impact", "Mean prediction by amount"] {
+        assert!(page.contains(part), "{part}");
+    }
+}
