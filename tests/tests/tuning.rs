@@ -138,7 +138,7 @@ fn rankings_and_clusters_are_searched_sliced_and_drawn_too() {
             "version: 1\nname: other\nshard_rows: 128\ntables: {{rows: data/}}
 prepare: SELECT id, id % 100 AS shop, amount, flag, label FROM rows
 columns: {{key: id, {roles}}}\nsplit: {{test: 0.4}}\ntrain: {{algorithm: {learner}}}\ntune: {{folds: 2, space: {{{space}}}}}
-evaluate: {{metrics: [{metric}, {{n: count(*)}}], confidence: {{replicates: 40}}, slices: flag, explain: true}}"
+evaluate: {{metrics: [{metric}, {{n: count(*)}}], confidence: {{replicates: 40}}, slices: flag}}"
         );
         sheaf.write("job.yaml", &job);
         let result = sheaf.run_job("job.yaml", "store", &[]).json();
@@ -148,9 +148,12 @@ evaluate: {{metrics: [{metric}, {{n: count(*)}}], confidence: {{replicates: 40}}
         let sliced =
             result["slices"]["test"]["flag"].as_array().unwrap().iter().map(|slice| slice["metrics"]["n"].as_f64().unwrap());
         assert_eq!(Some(sliced.sum()), result["rows"]["test"].as_f64());
-        // Labels follow from both features, distances from the one with large numbers.
-        let first = &result["explanation"]["importance"][0];
-        assert!(first["mean"].as_f64() > Some(0.0) && (metric != "silhouette" || first["feature"] == "amount"), "{first}");
+        let explained = sheaf.run(&["run", "job.yaml", "--set", "evaluate.explain=true", "-o", "json"]);
+        if metric == "silhouette" {
+            assert!(explained.code == 2 && explained.stderr.contains("not for clusters"), "{}", explained.stderr);
+        } else {
+            assert_eq!(explained.succeeded().json()["explanation"]["importance"][0]["feature"], "amount");
+        }
     }
 }
 

@@ -84,8 +84,7 @@ async fn explain(
         losses.iter().map(|(at, (mean, std))| json!({"feature": schema.features[*at].name, "mean": mean, "std": std})).collect();
 
     let mut shown = named(job, schema)?;
-    // The mean of the numbers of clusters says nothing.
-    if shown.is_empty() && task != Task::Cluster {
+    if shown.is_empty() {
         shown = losses.iter().map(|(at, _)| *at).take(SHOWN).collect();
     }
     let classes = (task == Task::Multiclass).then_some(&schema.classes);

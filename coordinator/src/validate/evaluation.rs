@@ -26,6 +26,10 @@ pub async fn check(sources: &Sources<'_>, job: &Job, task: Task, planned: &Plann
             JobError::at(format!("evaluate.{key}"), format!("`{key}` is for two classes, and the task is {}", task.name()));
         errors.push(error.hint(if key == "fairness" { "`slices` measures any model by groups" } else { "leave it out" }));
     }
+    if task == Task::Cluster && evaluate.explain.is_some() {
+        let message = "`explain` is not for clusters: a shuffled row joins another one, and measures as well as before";
+        errors.push(JobError::at("evaluate.explain", message).hint("compare their centres: `sheaf models show`"));
+    }
     if let Some(name) =
         evaluate.explain.as_ref().and_then(|explain| explain.metric.as_ref()).filter(|name| Metric::parse(task, name).is_err())
     {
