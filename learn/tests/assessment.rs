@@ -46,7 +46,7 @@ fn penalties_in_one_pass_give_the_models_of_single_fits() {
             for (params, found) in each.iter().zip(together.as_array().unwrap()) {
                 let alone = run(&*program(algorithm, params.clone(), &NAMES), &shards);
                 let of = |fit: &Value, at: usize| fit["model"]["linear"]["coefficients"][at].as_f64().unwrap();
-                assert!((0..3).all(|at| (of(found, at) - of(&alone, at)).abs() < 1e-5), "{params}: {found} beside {alone}");
+                assert!((0..3).all(|at| (of(found, at) - of(&alone, at)).abs() < 1e-6), "{params}: {found} beside {alone}");
             }
         }
     }
