@@ -39,6 +39,7 @@ impl Pages for CoordinatorPages {
         if let Err(why) = self.observe().await {
             tracing::warn!(why, "metrics may be out of date");
         }
+        self.context.board.observe();
         self.context.metrics.log_index(self.context.log.last_index());
         self.context.metrics.text()
     }

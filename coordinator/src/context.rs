@@ -16,6 +16,7 @@ use sheaf_records::registry::Registry;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::board::Board;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::event_loop::LoopHandle;
 use crate::feed::Feeds;
@@ -35,6 +36,8 @@ pub struct Context {
     pub stores: Stores,
     /// The query engine.
     pub queries: Queries,
+    /// What runs in it.
+    pub board: Board,
     /// Location of the store (registry, job areas).
     pub base: String,
     /// The event loop.

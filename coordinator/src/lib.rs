@@ -3,6 +3,7 @@
 
 pub mod account;
 pub mod admin;
+pub mod board;
 pub mod consensus;
 pub mod context;
 pub mod crash;

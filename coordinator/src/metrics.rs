@@ -11,11 +11,12 @@ use sheaf_proto::v1;
 use sheaf_runtime::metrics::{By, Count, Exposition, Level, Seconds, Spans};
 
 use crate::account::StepTotals;
+use crate::board::Counts;
 
 /// Why a worker is gone.
 const LOSSES: &[&str] = &["stream", "silent", "drained"];
-/// How a job ends.
-const OUTCOMES: &[&str] = &["succeeded", "failed", "cancelled"];
+/// How a job or a query ends.
+pub(crate) const OUTCOMES: &[&str] = &["succeeded", "failed", "cancelled"];
 /// Why a block is thrown away.
 const REFUSALS: &[&str] = &["no_step", "other_step", "other_term", "no_such_block", "repeated", "covered", "not_leased", "other"];
 /// What happens to stages, in the engine's words.
@@ -43,6 +44,7 @@ struct Inner {
     queue_wait: Spans,
     /// When jobs that wait were submitted.
     submitted: Mutex<BTreeMap<JobId, Millis>>,
+    queries: Counts,
     events: Count,
     decision: Spans,
     commands: By<Count>,
@@ -94,6 +96,7 @@ impl Metrics {
             ended: e.counts("jobs_ended", "Jobs that ended", "outcome", OUTCOMES),
             queue_wait: e.spans("job_queue_wait_seconds", "Time from a job's submission to its start"),
             submitted: Mutex::default(),
+            queries: Counts::new(&mut e),
             events: e.count("engine_events", "Events that the engine handled"),
             decision: e.spans("engine_decision_seconds", "Time of the engine for one event"),
             commands: e.counts("engine_commands", "What the engine wanted done", "command", COMMANDS),
@@ -132,6 +135,11 @@ impl Metrics {
     /// Everything in the OpenMetrics text format.
     pub fn text(&self) -> Result<String, String> {
         self.inner.exposition.text()
+    }
+
+    /// What is counted of queries.
+    pub fn queries(&self) -> Counts {
+        self.inner.queries.clone()
     }
 
     /// The engine handled an event in this time, and wants this done.
@@ -261,6 +269,7 @@ impl Metrics {
         self.inner.workers.of("draining").set(draining as i64);
         self.inner.jobs.of("queued").set(engine.queue().len() as i64);
         self.inner.jobs.of("running").set(engine.running().len() as i64);
+        self.inner.queries.observe_engine(engine);
         self.inner.term.set(engine.term().0 as i64);
     }
 

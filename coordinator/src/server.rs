@@ -35,6 +35,7 @@ use tonic_health::pb::health_server::{Health as HealthService, HealthServer};
 use tracing::{debug, error};
 
 use crate::admin::CoordinatorPages;
+use crate::board::Board;
 use crate::consensus::{Consensus, ConsensusOptions};
 use crate::context::{Context, now};
 use crate::event_loop::{EventLoop, Input, channel};
@@ -135,6 +136,7 @@ impl Coordinator {
             registry,
             stores,
             queries,
+            board: Board::new(metrics.queries()),
             base,
             events,
             feeds: feeds.clone(),

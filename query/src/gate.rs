@@ -35,6 +35,18 @@ pub struct Member {
     pub memory: u64,
 }
 
+impl Member {
+    /// The name of one stay of a worker, whose process drew `instance`.
+    pub fn name(instance: u64, worker: u64, stay: u64) -> String {
+        format!("{instance:016x}-{worker}-{stay}")
+    }
+
+    /// The worker's number in such a name.
+    pub fn worker(name: &str) -> Option<u64> {
+        name.split('-').nth(1)?.parse().ok()
+    }
+}
+
 /// A member, and whether it wants to leave: then it gets no more tasks.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Seat {

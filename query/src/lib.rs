@@ -16,6 +16,7 @@
 //! | `bucket.rs`, `shards.rs`, `runs.rs`, `notes.rs` | the shard writer |
 //! | `prepare.rs` | a job's query to canonical shards |
 //! | `select.rs` | a question to rows |
+//! | `sight.rs` | what people see of a query's stages |
 //!
 //! A worker that leaves in order gets no more tasks, finishes those that it has, and stays until no question needs its rows.
 //! A lost worker costs the tasks that it was running. What it wrote for later stages of a job's query was copied to the
@@ -42,6 +43,7 @@ mod scheduler;
 mod select;
 mod serving;
 mod shards;
+mod sight;
 mod stage;
 mod travel;
 
@@ -57,6 +59,7 @@ use relay::Relays;
 pub use relay::{Peer, Peers, peer};
 pub use scheduler::{Scheduler, Signal};
 use sheaf_job::JobError;
+pub use sight::{Seen, Sight, Spread, StageState, StageView};
 
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::query::JOB_PATH;
@@ -70,6 +73,7 @@ pub struct Queries {
     scheduler: Scheduler,
     stores: Stores,
     relays: Relays,
+    sight: Sight,
     _copies: Arc<Scratch>,
 }
 
@@ -80,7 +84,18 @@ impl Queries {
         let copies = Scratch::new(None, "sheaf-copies-").map_err(spill)?;
         let depot = depot::Depot::new(stores.clone(), copies.path().to_owned());
         let relays = Relays::new(peers, depot, Handle::current()).map_err(spill)?;
-        Ok(Self { scheduler: Scheduler::start(&stores).await?, stores, relays, _copies: Arc::new(copies) })
+        Ok(Self {
+            scheduler: Scheduler::start(&stores).await?,
+            stores,
+            relays,
+            sight: Sight::default(),
+            _copies: Arc::new(copies),
+        })
+    }
+
+    /// The same engine for one query, which shows in `sight`.
+    pub fn seen_in(&self, sight: &Sight) -> Self {
+        Self { sight: sight.clone(), ..self.clone() }
     }
 
     /// What the coordinator serves to workers.

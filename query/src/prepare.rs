@@ -113,7 +113,7 @@ impl Queries {
             tuning.partitions = wanted;
         };
         let plan = writing(rows, &planned.dataset, preparing, done, tuning.partitions).map_err(|e| failure(&e))?;
-        let mut query = self.scheduler.submit("prepare", context, &SubmitPlan::Physical(plan)).await?;
+        let mut query = self.scheduler.submit("prepare", context, &SubmitPlan::Physical(plan), &self.sight).await?;
         query.wait(report).await?;
         query.exchanged().await
     }
@@ -123,6 +123,7 @@ impl Queries {
         let mut changes = self.scheduler.changes();
         loop {
             let members = self.scheduler.members().await;
+            self.sight.lock().waits_for_worker = members.is_empty();
             if !members.is_empty() {
                 return members;
             }

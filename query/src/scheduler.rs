@@ -31,6 +31,7 @@ use tonic::service::Routes;
 use super::codec::Codec;
 use super::config::{self, MAX_MESSAGE_BYTES};
 use super::gate::{Aside, Gate, Member, Members, Seat};
+use super::sight::{self, Sight, StageState};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::query::QueryProgress;
 use sheaf_dataflow::stores::Stores;
@@ -226,8 +227,8 @@ impl Scheduler {
     }
 
     /// Submits the plan of a question, whose rows are only where they were written, and follows it.
-    pub(super) async fn ask(&self, context: SessionContext, plan: &SubmitPlan) -> Result<Query, DataError> {
-        let query = self.submit("question", context, plan).await?;
+    pub(super) async fn ask(&self, context: SessionContext, plan: &SubmitPlan, sight: &Sight) -> Result<Query, DataError> {
+        let query = self.submit("question", context, plan, sight).await?;
         if let Some(graph) = &query.graph {
             self.questions().insert(query.id.to_string(), Arc::clone(graph));
         }
@@ -235,11 +236,18 @@ impl Scheduler {
     }
 
     /// Submits a plan and follows it.
-    pub(super) async fn submit(&self, name: &str, context: SessionContext, plan: &SubmitPlan) -> Result<Query, DataError> {
+    pub(super) async fn submit(
+        &self,
+        name: &str,
+        context: SessionContext,
+        plan: &SubmitPlan,
+        sight: &Sight,
+    ) -> Result<Query, DataError> {
         let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
         let (sender, statuses) = mpsc::channel(16);
         let id = self.server.submit_plan(name, Arc::new(context), plan, Some(sender)).await.map_err(failed)?;
-        let mut query = Query { id, statuses, scheduler: self.clone(), graph: None, found: None, ended: false };
+        let mut query =
+            Query { id, statuses, scheduler: self.clone(), graph: None, sight: sight.clone(), found: None, ended: false };
         query.find().await;
         Ok(query)
     }
@@ -328,6 +336,7 @@ pub(super) struct Query {
     statuses: mpsc::Receiver<JobStatus>,
     scheduler: Scheduler,
     graph: Option<Graph>,
+    sight: Sight,
     /// Where the rows of the last stage are, once they are known.
     found: Option<Result<Vec<PartitionLocation>, DataError>>,
     ended: bool,
@@ -346,23 +355,24 @@ impl Query {
                 return found;
             }
             tokio::select! {
-                status = self.statuses.recv() => match status.and_then(|s| s.status) {
-                    Some(job_status::Status::Successful(done)) => {
-                        self.ended = true;
-                        let locations = done.partition_location.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
-                        let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
-                        self.found = Some(locations.map_err(failed));
-                        progress(self.progress().await);
-                    }
-                    Some(job_status::Status::Failed(failed)) => {
-                        self.ended = true;
-                        return Err(super::failure(&failed.error));
-                    }
-                    Some(_) => {}
-                    None => return Err(DataError::internal("query engine", "the scheduler forgot a query")),
-                },
-                _ = ticks.tick() => progress(self.progress().await),
-            }
+                            status = self.statuses.recv() => match status.and_then(|s| s.status) {
+                                Some(job_status::Status::Successful(done)) => {
+                                    self.ended = true;
+                                    let locations = done.partition_location.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
+                                    let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
+                                    self.found = Some(locations.map_err(failed));
+                                    progress(self.progress().await);
+                                }
+                                Some(job_status::Status::Failed(failed)) => {
+                                    self.ended = true;
+                                    self.found = Some(Err(super::failure(&failed.error)));
+            self.progress().await;
+                                }
+                                Some(_) => {}
+                                None => return Err(DataError::internal("query engine", "the scheduler forgot a query")),
+                            },
+                            _ = ticks.tick() => progress(self.progress().await),
+                        }
         }
     }
 
@@ -387,21 +397,17 @@ impl Query {
         }
     }
 
+    /// Looks at the stages, for whoever has the sight as well.
     async fn progress(&self) -> QueryProgress {
         let Some(graph) = &self.graph else { return QueryProgress::default() };
-        let graph = graph.read().await;
-        let mut progress = QueryProgress { stages: graph.stage_count() as u32, ..QueryProgress::default() };
-        for stage in graph.stages().values() {
-            let (all, done) = match stage {
-                ExecutionStage::Running(stage) => (stage.partitions, stage.successful_tasks()),
-                ExecutionStage::Successful(stage) => (stage.partitions, stage.partitions),
-                ExecutionStage::Resolved(stage) => (stage.partitions, 0),
-                ExecutionStage::UnResolved(_) | ExecutionStage::Failed(_) => (0, 0),
-            };
-            progress.stages_done += u32::from(matches!(stage, ExecutionStage::Successful(_)));
-            progress.tasks += all as u32;
-            progress.tasks_done += done as u32;
-        }
+        let stages = sight::stages(&*graph.read().await);
+        let progress = QueryProgress {
+            stages: stages.len() as u32,
+            stages_done: stages.iter().filter(|stage| stage.state == StageState::Done).count() as u32,
+            tasks: stages.iter().map(|stage| stage.tasks).sum(),
+            tasks_done: stages.iter().map(|stage| stage.tasks_done).sum(),
+        };
+        self.sight.lock().stages = stages;
         progress
     }
 
@@ -422,7 +428,7 @@ impl Query {
 }
 
 /// Rows that a task wrote, if it succeeded.
-fn task_rows(status: &task_status::Status) -> u64 {
+pub(super) fn task_rows(status: &task_status::Status) -> u64 {
     match status {
         task_status::Status::Successful(task) => task.partitions.iter().map(|partition| partition.num_rows).sum(),
         task_status::Status::Running(_) | task_status::Status::Failed(_) => 0,
@@ -432,6 +438,7 @@ fn task_rows(status: &task_status::Status) -> u64 {
 impl Drop for Query {
     fn drop(&mut self) {
         let (id, scheduler, ended) = (self.id.clone(), self.scheduler.clone(), self.ended);
+        self.sight.lock().stop();
         scheduler.questions().remove(id.as_str());
         // Workers that are not there hear nothing, and have nothing.
         drop(scheduler.signals.send(Signal::Cancel(id.to_string())));

@@ -94,7 +94,7 @@ impl Queries {
         let mut losses = self.scheduler.losses();
         let (context, asked, physical) = self.plan(request, hash_joins, &mut report).await?;
         let (schema, warnings) = (Arc::new(asked.logical.schema().as_arrow().clone()), asked.warnings(request));
-        let mut query = self.scheduler.ask(context, &SubmitPlan::Physical(physical)).await?;
+        let mut query = self.scheduler.ask(context, &SubmitPlan::Physical(physical), &self.sight).await?;
         let Some(locations) = finish(&mut query, &mut losses, &mut report).await? else { return Ok(None) };
         let batches = self.read(locations).await?;
         let wanted = Arc::clone(&schema);

@@ -22,6 +22,9 @@ pub type Count = Counter<u64>;
 /// A number that rises and falls.
 pub type Level = Gauge<i64>;
 
+/// How many times one thing is another, in buckets.
+pub type Ratios = Histogram;
+
 /// Seconds that add up.
 #[derive(Debug, Clone, Default)]
 pub struct Seconds(Counter<f64, AtomicU64>);
@@ -123,6 +126,11 @@ impl Exposition {
         let spans = Spans::default();
         self.registry.register(name, help, spans.0.clone());
         spans
+    }
+
+    /// Ratios in buckets from 1.5 to 100.
+    pub fn ratios(&mut self, name: &str, help: &str) -> Ratios {
+        self.add(name, help, Histogram::new([1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 100.0]))
     }
 
     /// Numbers that only rise, one for each value of a label.

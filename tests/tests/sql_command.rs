@@ -4,6 +4,8 @@
 
 #[path = "sql_command/drain.rs"]
 mod drain;
+#[path = "sql_command/seen.rs"]
+mod seen;
 
 use std::fs::File;
 use std::io::Write as _;

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use sheaf_dataflow::stores::Stores;
 use sheaf_proto::v1::follow_queries_response::Signal;
 use sheaf_proto::v1::{FollowQueriesRequest, FollowQueriesResponse, LeaveQueriesRequest};
-use sheaf_query::{ExecutorOptions, QueryExecutor, QueryMemory};
+use sheaf_query::{ExecutorOptions, Member, QueryExecutor, QueryMemory};
 use sheaf_runtime::auth::{Door, GuardLayer, Role};
 use sheaf_runtime::connect::{self, Channel, ClusterPeers, Target, Trust, check_listen};
 use sheaf_runtime::listen::accept;
@@ -100,7 +100,7 @@ impl Queries {
     /// Takes part in queries until dropped.
     pub async fn take_part(self, instance: u64, worker: u64, mut client: Client, channel: Channel) {
         loop {
-            let name = format!("{instance:016x}-{worker}-{}", STAY.fetch_add(1, Ordering::Relaxed));
+            let name = Member::name(instance, worker, STAY.fetch_add(1, Ordering::Relaxed));
             if !self.enter(&name) {
                 return;
             }

@@ -56,7 +56,7 @@ pub struct SubmitArgs {
 /// `sheaf jobs`.
 #[derive(Debug, Subcommand)]
 pub enum JobsCommand {
-    /// Lists jobs, newest first
+    /// Lists jobs, newest first, and the questions in SQL that run
     #[command(after_help = "Examples:\n  sheaf jobs list\n  sheaf jobs list --state running --namespace team-a -o json")]
     List(JobsListArgs),
     /// Explains a job: state, phases, where time went, what went wrong, the result
@@ -73,7 +73,7 @@ pub enum JobsCommand {
         after_help = "Examples:\n  sheaf jobs logs 01KM3F\n  sheaf jobs logs 01KM3F -f --level warn\n  sheaf jobs logs 01KM3F -o json    one JSON object a line"
     )]
     Logs(LogsArgs),
-    /// Cancels a job
+    /// Cancels a job, or a question in SQL
     #[command(after_help = "Examples:\n  sheaf jobs cancel 01KM3F\n  sheaf jobs cancel 01KM3F --wait")]
     Cancel(CancelArgs),
     /// Submits the order of a failed or cancelled job again, as a new job
@@ -90,6 +90,9 @@ pub struct JobsListArgs {
     /// Only jobs of this namespace
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
+    /// Questions in SQL in place of jobs: those that run and those that ended lately
+    #[arg(long, conflicts_with = "namespace")]
+    pub questions: bool,
     /// At most so many; 0: all
     #[arg(long, default_value_t = 50, value_name = "N")]
     pub limit: u32,
@@ -101,7 +104,7 @@ pub struct JobsListArgs {
 /// `sheaf jobs show`.
 #[derive(Debug, Args)]
 pub struct ShowJobArgs {
-    /// Id of the job, or the beginning of it
+    /// Id of the job or question, or the beginning of it
     pub job: String,
     /// Whom it asks.
     #[command(flatten)]
@@ -162,7 +165,7 @@ pub struct LogsArgs {
 /// `sheaf jobs cancel`.
 #[derive(Debug, Args)]
 pub struct CancelArgs {
-    /// Id of the job, or the beginning of it
+    /// Id of the job or question, or the beginning of it
     pub job: String,
     /// Waits until it has ended
     #[arg(long)]

@@ -155,6 +155,7 @@ pub fn worker_json(w: &v1::WorkerSummary) -> Value {
         "spilled_bytes": w.spilled_bytes,
         "level": w.level,
         "owed_shards": w.owed_shards,
+        "query_tasks": w.query_tasks,
         "blocks": w.blocks,
         "steps": w.steps,
         "joined_ms": w.joined_ms,

@@ -16,6 +16,7 @@ use crate::connect::{connect, place};
 use crate::embedded::Client;
 use crate::failure::Failure;
 use crate::render::jobs::{job_card, job_table, log_line};
+use crate::render::queries::{question_card, question_json, question_table, stages_json};
 use crate::render::{Look, Progress};
 use crate::watch::{follow, interrupted, is_transient, reconnect};
 
@@ -32,18 +33,32 @@ pub async fn list(args: JobsListArgs) -> Result<Exit, Failure> {
         state: args.state.unwrap_or_default(),
         namespace: args.namespace.unwrap_or_default(),
         limit: args.limit,
+        ended_questions: args.questions,
     };
     let listed = client.list_jobs(request).await?.into_inner();
+    let (now_ms, look) = (super::setup::now_ms(), Look::stdout());
+    let jobs = || job_table(&listed.jobs, listed.matched, now_ms, &look);
+    let questions = || question_table(&listed.questions, now_ms, &look);
     match args.ask.output {
+        Format::Json if args.questions => print_json(&listed.questions.iter().map(question_json).collect()),
         Format::Json => print_json(&Value::Array(listed.jobs.iter().map(job_json).collect())),
-        Format::Table => print(&job_table(&listed.jobs, listed.matched, super::setup::now_ms(), &Look::stdout())),
+        Format::Table if args.questions => print(&questions()),
+        Format::Table if listed.questions.is_empty() => print(&jobs()),
+        Format::Table => print(&format!("{}\n\n{}", jobs().trim_end(), questions())),
     }
 }
 
-/// Explains a job.
+/// Explains a job or a question.
 pub async fn show(args: ShowJobArgs) -> Result<Exit, Failure> {
     let mut client = connect(&place(&args.ask.connect)?).await?;
-    let job = get(&mut client, &args.job).await?;
+    let answer = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
+    if let Some(question) = &answer.question {
+        return match args.ask.output {
+            Format::Json => print_json(&question_json(question)),
+            Format::Table => print(&question_card(question, super::setup::now_ms(), &Look::stdout())),
+        };
+    }
+    let job = job_of(answer, &args.job)?;
     let result = result_of(&job)?;
     let work = parsed(&job.work, &job.job)?;
     match args.ask.output {
@@ -164,14 +179,17 @@ impl Printer {
     }
 }
 
-/// Cancels a job.
+/// Cancels a job or a question.
 pub async fn cancel(args: CancelArgs) -> Result<Exit, Failure> {
     let place = place(&args.ask.connect)?;
     let mut client = connect(&place).await?;
     let answer = client.cancel_job(v1::CancelJobRequest { job: args.job.clone() }).await?.into_inner();
     let (job, was) = (answer.job, answer.state);
     let over = !matches!(was.as_str(), "queued" | "running");
-    let now = if !over && args.wait {
+    let kind = if answer.question { "question" } else { "job" };
+    let now = if !over && answer.question {
+        "cancelled".to_owned()
+    } else if !over && args.wait {
         let goes_on = format!("job {job} is still being cancelled");
         within(args.patience.timeout, &goes_on, follow(&place, client.clone(), &job, &Progress::quiet())).await?;
         get(&mut connect(&place).await?, &job).await?.state
@@ -180,14 +198,21 @@ pub async fn cancel(args: CancelArgs) -> Result<Exit, Failure> {
     };
     match args.ask.output {
         Format::Json => print_json(&json!({"job": job, "was": was, "state": now, "cancelling": !over})),
-        Format::Table if over => print(&format!("job {job} had {was} already")),
-        Format::Table if args.wait => print(&format!("job {job}: {now}")),
+        Format::Table if over => print(&format!("{kind} {job} had {was} already")),
+        Format::Table if args.wait || answer.question => print(&format!("{kind} {job}: {now}")),
         Format::Table => print(&format!("job {job} is being cancelled")),
     }
 }
 
 async fn get(client: &mut Client, job: &str) -> Result<v1::JobSummary, Failure> {
     let answer = client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner();
+    job_of(answer, job)
+}
+
+fn job_of(answer: v1::GetJobResponse, job: &str) -> Result<v1::JobSummary, Failure> {
+    if answer.question.is_some() {
+        return Err(Failure::usage(format!("{job} is a question, not a job: it can be shown and cancelled")));
+    }
     answer.job.ok_or_else(|| Failure::new(Exit::Failed, format!("the coordinator said nothing of job {job}")))
 }
 
@@ -227,6 +252,7 @@ pub fn job_json(job: &v1::JobSummary) -> Value {
         "error": text(&job.error),
         "error_kind": text(kind_name(job.error_kind())),
         "phases": job.phases.iter().map(phase_json).collect::<Vec<_>>(),
+        "stages": stages_json(&job.stages),
         "estimate": job.estimate.as_ref().map(estimate_json),
     })
 }

@@ -22,7 +22,7 @@ use crate::connect::{connect_to_ask, place};
 use crate::embedded::{Embedded, QueryClient};
 use crate::failure::Failure;
 use crate::render::{Align, Look, Phase, Progress, format, table as table_of};
-use crate::watch::interrupted;
+use crate::watch::{interrupted, is_transient};
 
 /// Rows of a table for people, unless more are asked for.
 const TABLE_ROWS: u64 = 1_000;
@@ -113,6 +113,7 @@ fn request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, Fai
         explain: args.explain,
         partitions: args.target_partitions.unwrap_or(0),
         now_ns: args.now,
+        user: std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_default(),
     })
 }
 
@@ -207,7 +208,7 @@ async fn listen(
     let (mut decoder, mut plan) = (Decoder::default(), None);
     let phase = progress.phase("query", None, "tasks");
     let end = loop {
-        let Some(part) = parts.message().await? else {
+        let Some(part) = parts.message().await.map_err(broken_off)? else {
             return Err(Failure::new(Exit::Unreachable, "the coordinator ended the answer before its end"));
         };
         match part.part {
@@ -232,6 +233,14 @@ async fn listen(
     };
     phase.leave();
     Ok(end)
+}
+
+/// Why an answer ended early.
+fn broken_off(status: tonic::Status) -> Failure {
+    match status.code() {
+        tonic::Code::Cancelled if !is_transient(&status) => Failure::new(Exit::Cancelled, status.message()),
+        _ => status.into(),
+    }
 }
 
 fn show(phase: &Phase, told: &v1::QueryProgress) {

@@ -57,7 +57,7 @@ fn drawn(snapshot: &Snapshot) -> Result<String, Failure> {
     let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("draw: {e}"));
     let width = comfy_table::Table::new().width().unwrap_or(120).clamp(40, 200);
     // High enough that every table has room in its share; what stays empty is left out below.
-    let rows = snapshot.jobs.len().max(snapshot.workers.len());
+    let rows = snapshot.rows().len().max(snapshot.workers.len()) + snapshot.query_lines();
     let height = u16::try_from(rows * 3 + 40).unwrap_or(u16::MAX).min(400);
     let mut history = History::default();
     history.add(snapshot);

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use sheaf_proto::v1;
 
+use super::queries::{stage_now, stage_section};
 use super::{Align, Look, Mark, facts, format, job_result, table, timing};
 
 /// Characters of a text in a listing, at its beginning and at its end, where a failure's cause stands; `sheaf jobs show` has all.
@@ -52,7 +53,7 @@ pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Look
 }
 
 /// A text for a listing: what is too much is left out of its middle.
-fn short(text: &str) -> String {
+pub(super) fn short(text: &str) -> String {
     let [begin, end] = LISTED;
     let letters: Vec<char> = text.chars().collect();
     if letters.len() <= begin + end {
@@ -69,7 +70,7 @@ fn going(job: &v1::JobSummary) -> String {
     }
     let mut parts = Vec::new();
     if !job.phase.is_empty() {
-        parts.push(match job.progress.as_ref().and_then(progress) {
+        parts.push(match stage_now(&job.stages).or_else(|| job.progress.as_ref().and_then(progress)) {
             Some(progress) => format!("{}: {progress}", job.phase),
             None => job.phase.clone(),
         });
@@ -102,6 +103,7 @@ pub fn job_card(job: &v1::JobSummary, result: Option<&Value>, now_ms: u64, look:
     if !job.phases.is_empty() {
         out.push_str(&format!("\n{}\n{}", look.bold("Phases"), phases(job, now_ms, look)));
     }
+    out.push_str(&stage_section(&job.stages, look));
     match result {
         Some(result) => {
             out.push('\n');
@@ -152,14 +154,15 @@ fn known(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
     if !job.retry_of.is_empty() {
         add("tries again", job.retry_of.clone());
     }
-    if let Some(estimate) = &job.estimate {
+    // The rows of a query are not known before it has run.
+    if let Some(estimate) = job.estimate.as_ref().filter(|estimate| estimate.rows > 0 || job.stages.is_empty()) {
         add("expected", estimate_text(estimate));
     }
     known
 }
 
 /// A time and how long ago it was.
-fn when(ms: u64, now_ms: u64) -> String {
+pub(super) fn when(ms: u64, now_ms: u64) -> String {
     let ago = format::seconds(now_ms.saturating_sub(ms) as f64 / 1e3);
     format!("{} ({ago} ago)", clock(ms))
 }

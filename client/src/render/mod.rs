@@ -11,6 +11,7 @@ pub mod models;
 pub mod plot;
 mod profile;
 pub mod progress;
+pub mod queries;
 pub mod report;
 pub mod rows;
 pub mod tables;

@@ -184,7 +184,7 @@ impl Asker {
         let (done, result) = match order {
             Order::Cancel(job) => {
                 let result = client.cancel_job(v1::CancelJobRequest { job: job.clone() }).await.map(drop);
-                (format!("job {job} is being cancelled"), result)
+                (format!("{job} is being cancelled"), result)
             }
             Order::Drain(worker) => {
                 let result = client.drain_worker(v1::DrainWorkerRequest { worker }).await.map(drop);

@@ -7,10 +7,12 @@
 //! | `history.rs` | losses and workers' time, gathered from snapshot to snapshot |
 //! | `screen.rs` | what is selected and asked; what keys do |
 //! | `view.rs`, `tables.rs` | drawing |
+//! | `queries.rs` | questions in SQL, and the stages of queries |
 //! | `live.rs` | asking, reading keys, drawing again |
 
 mod history;
 mod live;
+mod queries;
 mod screen;
 mod snapshot;
 mod tables;

@@ -60,7 +60,7 @@ pub struct Screen {
 impl Screen {
     /// Place of the selected job.
     pub fn job_at(&self, snapshot: &Snapshot) -> usize {
-        let at = |id: &String| snapshot.jobs.iter().position(|job| job.job == *id);
+        let at = |id: &String| snapshot.rows().iter().position(|job| job.job == *id);
         self.job.as_ref().and_then(at).unwrap_or(0)
     }
 
@@ -70,9 +70,9 @@ impl Screen {
         self.worker.and_then(at).unwrap_or(0)
     }
 
-    /// The selected job.
-    pub fn selected<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s JobRow> {
-        snapshot.jobs.get(self.job_at(snapshot))
+    /// The selected job or question.
+    pub fn selected(&self, snapshot: &Snapshot) -> Option<JobRow> {
+        snapshot.rows().into_iter().nth(self.job_at(snapshot))
     }
 
     fn selected_worker<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s WorkerRow> {
@@ -110,8 +110,8 @@ impl Screen {
     fn step(&mut self, snapshot: &Snapshot, to: impl Fn(usize, usize) -> usize) {
         match self.pane {
             Pane::Jobs => {
-                let at = to(self.job_at(snapshot), snapshot.jobs.len().saturating_sub(1));
-                self.job = snapshot.jobs.get(at).map(|job| job.job.clone());
+                let at = to(self.job_at(snapshot), snapshot.rows().len().saturating_sub(1));
+                self.job = snapshot.rows().get(at).map(|job| job.job.clone());
             }
             Pane::Workers => {
                 let at = to(self.worker_at(snapshot), snapshot.workers.len().saturating_sub(1));
@@ -123,7 +123,8 @@ impl Screen {
     fn ask_cancel(&mut self, snapshot: &Snapshot) {
         match self.selected(snapshot) {
             Some(job) if matches!(job.state.as_str(), "queued" | "running") => {
-                let question = format!("Cancel job {} ({})?", job.name, job.job);
+                let what = if snapshot.question(&job.job).is_some() { "the question of" } else { "job" };
+                let question = format!("Cancel {what} {} ({})?", job.name, job.job);
                 self.dialog = Dialog::Confirm(Order::Cancel(job.job.clone()), question);
             }
             Some(job) => self.message = format!("job {} has {} already", job.name, job.state),

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use sheaf_proto::v1;
 
+use super::queries;
 use crate::embedded::Client;
 
 /// Jobs that are asked for: those that have not ended come first, then the newest.
@@ -35,6 +36,31 @@ pub struct Snapshot {
     pub workers: Vec<WorkerRow>,
     /// Newest log lines of one job.
     pub log: Vec<LogRow>,
+    /// Questions in SQL that run, newest first.
+    #[serde(serialize_with = "queries::write_questions")]
+    pub questions: Vec<v1::QuestionSummary>,
+    /// When it was taken.
+    #[serde(skip)]
+    pub now_ms: u64,
+}
+
+impl Snapshot {
+    /// What can be selected: jobs, and after those that run the questions.
+    pub fn rows(&self) -> Vec<JobRow> {
+        let (running, rest) = self.jobs.split_at(self.jobs.iter().take_while(|job| job.state == "running").count());
+        running.iter().cloned().chain(self.questions.iter().map(queries::row)).chain(rest.iter().cloned()).collect()
+    }
+
+    /// The question of this id.
+    pub fn question(&self, id: &str) -> Option<&v1::QuestionSummary> {
+        self.questions.iter().find(|question| question.question == id)
+    }
+
+    /// Lines that all queries take with their stages.
+    pub fn query_lines(&self) -> usize {
+        let of_jobs = self.jobs.iter().map(|job| job.stages.len()).filter(|stages| *stages > 0);
+        of_jobs.chain(self.questions.iter().map(|question| question.stages.len())).map(|stages| stages + 1).sum()
+    }
 }
 
 /// One job.
@@ -64,6 +90,9 @@ pub struct JobRow {
     pub loss: Option<f64>,
     /// Why it waits, or what went wrong.
     pub note: String,
+    /// Of the query that it runs now.
+    #[serde(serialize_with = "queries::write_stages")]
+    pub stages: Vec<v1::QueryStage>,
 }
 
 /// One worker.
@@ -85,6 +114,8 @@ pub struct WorkerRow {
     pub spilled_bytes: u64,
     /// Shards that it owes now.
     pub owed_shards: u64,
+    /// Tasks of queries that it runs now.
+    pub query_tasks: u32,
     /// Rows per second over the last seconds.
     pub rows_per_second: f64,
     /// Since it joined.
@@ -154,6 +185,8 @@ pub async fn take(client: &mut Client, address: &str, selected: Option<&str>) ->
         running_jobs: cluster.running_jobs,
         workers: cluster.workers.into_iter().map(worker_row).collect(),
         log,
+        questions: listed.questions,
+        now_ms: chrono::Utc::now().timestamp_millis().unsigned_abs(),
     })
 }
 
@@ -199,6 +232,7 @@ fn job_row(job: v1::JobSummary) -> JobRow {
         step: progress.step,
         loss: progress.loss,
         note,
+        stages: job.stages,
     }
 }
 
@@ -212,6 +246,7 @@ fn worker_row(worker: v1::WorkerSummary) -> WorkerRow {
         cache_bytes: worker.cache_bytes,
         spilled_bytes: worker.spilled_bytes,
         owed_shards: worker.owed_shards,
+        query_tasks: worker.query_tasks,
         rows_per_second: worker.rows_per_second,
         spent: Shares {
             read_ns: worker.read_ns,

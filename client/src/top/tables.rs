@@ -2,9 +2,11 @@
 
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
+use sheaf_proto::v1;
 
 use super::screen::Screen;
 use super::snapshot::{JobRow, LogRow, Shares, WorkerRow};
+use crate::render::queries::stage_cells;
 use crate::render::{Look, format, plot};
 
 /// What the bars of workers mean.
@@ -52,6 +54,17 @@ const WORKERS: [Column; 9] = [
     column("spilled", 7, true, 62),
     column("rows/s", 7, true, 0),
     column("time", 0, false, 0),
+];
+
+/// In the order of [`stage_cells`].
+const STAGES: [Column; 7] = [
+    column("stage", 5, true, 0),
+    column("state", 7, false, 100),
+    column("tasks", 7, true, 0),
+    column("rows", 6, true, 0),
+    column("rows a task", 20, true, 110),
+    column("seconds a task", 14, true, 60),
+    column("does", 0, false, 0),
 ];
 
 /// Columns that a table of a width has, with their widths and places.
@@ -103,6 +116,22 @@ pub fn job_heading(width: usize) -> String {
 /// The heading of the workers.
 pub fn worker_heading(width: usize) -> String {
     heading(&WORKERS, width)
+}
+
+/// The heading of the stages of queries.
+pub fn stage_heading(width: usize) -> String {
+    heading(&STAGES, width)
+}
+
+/// One stage of a query.
+pub fn stage_line(stage: &v1::QueryStage, width: usize) -> String {
+    let cells = stage_cells(stage, |rows| short(rows as f64));
+    let cell = |(at, width, column): (usize, usize, &Column)| match cells[at].chars().count().saturating_sub(width) {
+        // Joins and groups stand at the end of what a stage does, so its beginning gives way.
+        over @ 1.. if column.width == 0 => format!("…{}", cells[at].chars().skip(over + 1).collect::<String>()),
+        _ => fit(&cells[at], width, column.right),
+    };
+    columns(&STAGES, width).into_iter().map(cell).collect::<Vec<_>>().join(" ")
 }
 
 fn heading(all: &[Column], width: usize) -> String {
@@ -180,7 +209,7 @@ pub fn worker_line(worker: &WorkerRow, screen: &Screen, width: usize) -> Line<'s
             0 => worker.worker.to_string(),
             1 => worker.name.clone(),
             2 => state(worker).to_owned(),
-            3 => worker.owed_shards.to_string(),
+            3 => (worker.owed_shards + u64::from(worker.query_tasks)).to_string(),
             4 => worker.threads.to_string(),
             5 => short_bytes(worker.cache_bytes),
             6 => short_bytes(worker.spilled_bytes),
@@ -198,7 +227,7 @@ pub fn worker_line(worker: &WorkerRow, screen: &Screen, width: usize) -> Line<'s
 
 fn state(worker: &WorkerRow) -> &str {
     match worker.state.as_str() {
-        "ready" if worker.owed_shards > 0 => "busy",
+        "ready" if worker.owed_shards > 0 || worker.query_tasks > 0 => "busy",
         "ready" | "" => "idle",
         other => other,
     }

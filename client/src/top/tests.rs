@@ -4,6 +4,7 @@
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use sheaf_proto::v1;
 
 use super::screen::Dialog;
 use super::*;
@@ -25,6 +26,7 @@ fn snapshot() -> Snapshot {
         cache_bytes: 300 << 20,
         spilled_bytes: 0,
         owed_shards: number - 1,
+        query_tasks: 0,
         rows_per_second: 1_234_567.0,
         spent: Shares { read_ns: 100, compute_ns, merge_ns: 50, wait_ns: 150 },
     };
@@ -53,6 +55,7 @@ fn snapshot() -> Snapshot {
             LogRow { time_ms: 1_000, level: "info".into(), phase: "train".into(), text: "phase started".into() },
             LogRow { time_ms: 61_000, level: "warn".into(), phase: "train".into(), text: "worker 3\nlost".into() },
         ],
+        ..Snapshot::default()
     }
 }
 
@@ -167,4 +170,26 @@ fn history_is_bounded() {
     assert!(losses.len() <= 240 && losses.windows(2).all(|pair| pair[0] > pair[1]), "{}", losses.len());
     history.add(&Snapshot::default());
     assert!(history.losses("01KM3F0000A").is_empty());
+}
+
+#[test]
+fn a_question_shows_what_runs_of_it_and_can_be_cancelled() {
+    let (mut snapshot, mut screen) = (snapshot(), Screen::default());
+    let stage = |state: &str, does: &str| v1::QueryStage { state: state.into(), does: does.into(), ..Default::default() };
+    snapshot.questions.push(v1::QuestionSummary {
+        question: "Q1".into(),
+        asker: "ada".into(),
+        sql: "SELECT\n  1".into(),
+        state: "running".into(),
+        stages: [vec![stage("done", "read id"); 20], vec![stage("running", &("sort; ".repeat(20) + "join on id"))]].concat(),
+        ..Default::default()
+    });
+    snapshot.workers[0].query_tasks = 1;
+    let text = drawn(80, 24, &snapshot, &screen);
+    assert!(text.contains("Q1 by ada, 0 s: SELECT 1") && text.contains("join on id") && !text.contains("idle"), "{text}");
+    assert!(!text.contains("read id") && drawn(80, 60, &snapshot, &screen).contains("read id"), "{text}");
+    (1..20).for_each(|size| drop(drawn(size, size, &snapshot, &screen)));
+    press(&mut screen, &snapshot, KeyCode::Down);
+    press(&mut screen, &snapshot, KeyCode::Char('c'));
+    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(Order::Cancel("Q1".into())));
 }

@@ -6,9 +6,10 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Clear, Paragraph, Wrap};
 
+use super::queries;
 use super::screen::{Dialog, Pane, Screen};
 use super::snapshot::Snapshot;
-use super::tables::{LEGEND, fit, job_heading, job_line, log_line, short_bytes, worker_heading, worker_line};
+use super::tables::{LEGEND, fit, job_heading, job_line, log_line, short_bytes, stage_heading, worker_heading, worker_line};
 
 /// Below this height tables have a line above them instead of a frame around them.
 const FRAMES_FROM: u16 = 20;
@@ -18,7 +19,7 @@ const HELP: [(&str, &str); 8] = [
     ("↑ ↓", "select"),
     ("home end", "first, last"),
     ("tab ← →", "jobs, workers"),
-    ("c", "cancel the job"),
+    ("c", "cancel job or question"),
     ("d", "drain the worker"),
     ("y", "yes; any other key: no"),
     ("?", "these keys"),
@@ -27,10 +28,11 @@ const HELP: [(&str, &str); 8] = [
 
 /// Draws everything.
 pub fn draw(frame: &mut Frame, snapshot: &Snapshot, screen: &Screen) {
-    let (jobs, workers) = heights(frame.area().height, snapshot);
+    let (jobs, queries, workers) = heights(frame.area().height, snapshot);
     let areas = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(jobs),
+        Constraint::Length(queries),
         Constraint::Length(workers),
         Constraint::Min(0),
         Constraint::Length(1),
@@ -38,9 +40,10 @@ pub fn draw(frame: &mut Frame, snapshot: &Snapshot, screen: &Screen) {
     .split(frame.area());
     header(frame, areas[0], snapshot, screen);
     jobs_table(frame, areas[1], snapshot, screen);
-    workers_table(frame, areas[2], snapshot, screen);
-    log(frame, areas[3], snapshot, screen);
-    footer(frame, areas[4], screen);
+    queries_table(frame, areas[2], snapshot, screen);
+    workers_table(frame, areas[3], snapshot, screen);
+    log(frame, areas[4], snapshot, screen);
+    footer(frame, areas[5], screen);
     match &screen.dialog {
         Dialog::None => {}
         Dialog::Help => help(frame),
@@ -48,16 +51,20 @@ pub fn draw(frame: &mut Frame, snapshot: &Snapshot, screen: &Screen) {
     }
 }
 
-/// Heights of the jobs and workers with what is around them: as many as there are, at most so many shares of the
+/// Heights of the jobs, queries and workers with what is around them: as many as there are, at most so many shares of the
 /// screen.
-fn heights(height: u16, snapshot: &Snapshot) -> (u16, u16) {
+fn heights(height: u16, snapshot: &Snapshot) -> (u16, u16, u16) {
     let room = height.saturating_sub(2);
     let around = if height < FRAMES_FROM { 2 } else { 3 };
     let wanted = |rows: usize| u16::try_from(rows).unwrap_or(u16::MAX).saturating_add(around);
     let least = 4.min(room / 2);
-    let jobs = wanted(snapshot.jobs.len().max(1)).min(room * 2 / 5).max(least);
+    let jobs = wanted(snapshot.rows().len().max(1)).min(room * 2 / 5).max(least);
     let workers = wanted(snapshot.workers.len().max(1)).min(room * 7 / 20).max(least);
-    (jobs, workers)
+    match snapshot.query_lines() {
+        0 => (jobs, 0, workers),
+        // They take their room from the log.
+        lines => (jobs, wanted(lines).min(room.saturating_sub(jobs + workers)).min(room / 2), workers),
+    }
 }
 
 fn header(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
@@ -95,11 +102,21 @@ fn header(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
 }
 
 fn jobs_table(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
-    let title = format!(" jobs: {} running, {} queued ", snapshot.running_jobs, snapshot.queued_jobs);
+    let asked =
+        if snapshot.questions.is_empty() { String::new() } else { format!("· questions: {} ", snapshot.questions.len()) };
+    let title = format!(" jobs: {} running, {} queued {asked}", snapshot.running_jobs, snapshot.queued_jobs);
     let inner = framed(frame, area, title, screen.pane == Pane::Jobs);
     let width = inner.width as usize;
-    let lines: Vec<Line> = snapshot.jobs.iter().map(|job| job_line(job, screen, width)).collect();
+    let lines: Vec<Line> = snapshot.rows().iter().map(|job| job_line(job, screen, width)).collect();
     rows(frame, inner, job_heading(width), lines, screen.job_at(snapshot), "no jobs");
+}
+
+fn queries_table(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
+    let inner = framed(frame, area, " queries (a task: min/median/max) ".to_owned(), false);
+    let (width, room) = (inner.width as usize, (inner.height as usize).saturating_sub(1));
+    let mut lines = vec![Line::styled(stage_heading(width), Style::new().fg(Color::DarkGray))];
+    lines.extend(queries::lines(snapshot, screen.job.as_deref(), width, room));
+    frame.render_widget(Paragraph::new(lines), inner);
 }
 
 fn workers_table(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
@@ -113,7 +130,9 @@ fn workers_table(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Sc
 }
 
 fn log(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
-    let name = screen.selected(snapshot).map_or_else(String::new, |job| format!(" of {}", job.name));
+    // A question has no log: the lines are then those of the first job.
+    let job = snapshot.jobs.iter().find(|job| Some(&job.job) == screen.job.as_ref()).or(snapshot.jobs.first());
+    let name = job.map_or_else(String::new, |job| format!(" of {}", job.name));
     let inner = framed(frame, area, format!(" log{name} "), false);
     let room = inner.height as usize;
     let newest = snapshot.log.iter().skip(snapshot.log.len().saturating_sub(room));

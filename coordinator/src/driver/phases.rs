@@ -1,5 +1,7 @@
 //! Phases that training and prediction share: planning, counting, materialising, and stages over views.
 
+use std::collections::BTreeSet;
+
 use serde::de::DeserializeOwned;
 use sheaf_cluster::stage::StagePlan;
 use sheaf_dataflow::dataset::{Counted, Dataset};
@@ -8,12 +10,13 @@ use sheaf_dataflow::plan::{MATERIALISED_SPLIT_WARNING, Needs, Planned, plan};
 use sheaf_dataflow::query::QueryProgress;
 use sheaf_job::Job;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
-use sheaf_query::Preparing;
+use sheaf_query::{Preparing, StageState};
 use sheaf_records::documents::join;
 use sheaf_records::fault::{Fault, Kind};
 use sheaf_records::work::{Work, decode_outputs};
 
 use super::Driver;
+use crate::board::{Outcome, Owner};
 use crate::event_loop::Ended;
 use crate::host::Product;
 
@@ -85,7 +88,16 @@ async fn compute(driver: &mut Driver, planned: &Planned) -> Result<Dataset, Faul
     let copies = format!("jobs/{}/exchange/{}", driver.job, driver.phase);
     let (area, copies) = (join(&driver.context.base, &driver.area()), join(&driver.context.base, &copies));
     let preparing = Preparing { area, copies, partitions: None };
-    let (queries, mut waiting) = (driver.context.queries.clone(), false);
+    let posted = driver.context.board.post(Owner::Job(driver.job.clone()));
+    let (queries, mut waiting) = (driver.context.queries.seen_in(&posted.sight), false);
+    // By their lines, so that the stages of a query that starts over are told again.
+    let mut logged = BTreeSet::new();
+    let mut log_ended_stages = || {
+        let ended = posted.sight.seen().stages.into_iter().filter(|s| matches!(s.state, StageState::Done | StageState::Stopped));
+        for line in ended.map(|stage| stage.to_string()).filter(|line| logged.insert(line.clone())) {
+            driver.log("info", None, line);
+        }
+    };
     let mut shown = QueryProgress::default();
     let prepared = queries.prepare(planned, &preparing, |progress: QueryProgress| {
         if progress == QueryProgress::default() && !waiting {
@@ -94,12 +106,16 @@ async fn compute(driver: &mut Driver, planned: &Planned) -> Result<Dataset, Faul
         }
         if progress != shown {
             shown = progress;
+            log_ended_stages();
             let (done, total) = (u64::from(progress.tasks_done), u64::from(progress.tasks));
             let phase = "prepare".to_owned();
             driver.show(Watch::PhaseProgress(v1::PhaseProgress { phase, done, total, ..Default::default() }));
         }
     });
-    Ok(prepared.await?)
+    let prepared = prepared.await;
+    log_ended_stages();
+    posted.end(prepared.as_ref().map_or_else(|e| Outcome::Failed(e.to_string()), |dataset| Outcome::Succeeded(dataset.rows())));
+    Ok(prepared?)
 }
 
 /// Outputs of a stage of tasks, in task order.

@@ -20,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use crate::board::names_question;
 use crate::context::{Context, Estimate, Spec, now, stopping};
 use crate::event_loop::Input;
 use crate::feed::Feed;
@@ -127,34 +128,47 @@ impl JobService for Jobs {
     }
 
     async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::GetJobResponse>, Status> {
+        if names_question(&request.get_ref().job) {
+            let question = self.context.board.question(&request.get_ref().job)?;
+            return Ok(Response::new(v1::GetJobResponse { job: None, question: Some(question) }));
+        }
         let (job, record) = find::find(&self.context, &request.into_inner().job).await?;
         let mut summary = self.briefs.summary(&self.context, &job, &record).await?;
         summary.result = summary::result(&self.context, &record).await?;
+        summary.stages = self.context.board.stages(&job);
         times::fill(&self.context, &job, &mut summary).await?;
-        Ok(Response::new(v1::GetJobResponse { job: Some(summary) }))
+        Ok(Response::new(v1::GetJobResponse { job: Some(summary), question: None }))
     }
 
     async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
+        let questions = find::questions(&self.context, request.get_ref());
         let (records, matched) = find::matching(&self.context, request.into_inner()).await?;
         let mut jobs = Vec::with_capacity(records.len());
         for (job, record) in &records {
             jobs.push(self.briefs.listed(&self.context, job, record).await?);
         }
-        Ok(Response::new(v1::ListJobsResponse { jobs, matched }))
+        Ok(Response::new(v1::ListJobsResponse { jobs, matched, questions }))
     }
 
     async fn cancel_job(&self, request: Request<v1::CancelJobRequest>) -> Result<Response<v1::CancelJobResponse>, Status> {
+        if names_question(&request.get_ref().job) {
+            let was = self.context.board.cancel(&request.get_ref().job)?;
+            return Ok(Response::new(v1::CancelJobResponse { job: was.question, state: was.state, question: true }));
+        }
         let (job, record) = find::find(&self.context, &request.into_inner().job).await?;
         if !record.has_ended() {
             // Refused only if the job has ended meanwhile: then there is nothing to cancel.
             self.context.log.propose(Entry::CancelRequested { job: job.clone(), now: now() }).await.map_err(unavailable)?;
             self.context.events.send(Input::Event(Event::CancelRequested { job: job.clone() }));
         }
-        Ok(Response::new(v1::CancelJobResponse { job: job.0, state: state_name(&record.state).to_owned() }))
+        Ok(Response::new(v1::CancelJobResponse { job: job.0, state: state_name(&record.state).to_owned(), question: false }))
     }
 
     async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Result<Response<v1::GetClusterResponse>, Status> {
-        let workers = workers(&self.context).await?;
+        let (mut workers, tasks) = (workers(&self.context).await?, self.context.board.tasks());
+        for worker in &mut workers {
+            worker.query_tasks = tasks.get(&worker.worker).copied().unwrap_or_default();
+        }
         let count = |jobs: &crate::machine::Jobs| {
             let of = |state: JobState| jobs.0.jobs.values().filter(|job| job.state == state).count() as u64;
             (of(JobState::Queued), of(JobState::Running))

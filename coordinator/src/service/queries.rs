@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::jobs::wire_error;
+use crate::board::{Asking, Outcome, Owner, Posted};
 use crate::context::{Context, now, stopping};
 
 /// Most partitions that an asker may want.
@@ -56,11 +57,13 @@ impl QueryService for Queries {
 
     async fn run_query(&self, request: Request<v1::RunQueryRequest>) -> Result<Response<Self::RunQueryStream>, Status> {
         self.context.accepting()?;
+        let asking = Asking::of(&request);
         let question = Question::decode(request.into_inner())?;
         let full = |_| Status::resource_exhausted(format!("{MOST} questions are being answered already; ask again later"));
         let room = Arc::clone(&self.room).try_acquire_owned().map_err(full)?;
         let (parts, stream) = mpsc::channel(AHEAD);
-        tokio::spawn(answer(self.context.clone(), question, parts, room));
+        let posted = self.context.board.post(Owner::Question(asking));
+        tokio::spawn(answer(self.context.clone(), question, posted, parts, room));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 }
@@ -76,7 +79,7 @@ struct Question {
 impl Question {
     fn decode(request: v1::RunQueryRequest) -> Result<Self, Status> {
         let malformed = |what: &str, e: serde_json::Error| Status::invalid_argument(format!("malformed {what}: {e}"));
-        let v1::RunQueryRequest { sql, tables, params, max_rows, max_bytes, explain, partitions, now_ns } = request;
+        let v1::RunQueryRequest { sql, tables, params, max_rows, max_bytes, explain, partitions, now_ns, user: _ } = request;
         let tables = serde_json::from_str(&tables).map_err(|e| malformed("tables", e))?;
         let params = match params.is_empty() {
             true => Default::default(),
@@ -93,20 +96,28 @@ impl Question {
     }
 }
 
-/// Answers until all is said, nobody listens or the coordinator stops; each of them ends the work.
-async fn answer(context: Context, question: Question, parts: Parts, _room: OwnedSemaphorePermit) {
+/// Answers until all is said, nobody listens, somebody cancels or the coordinator stops; each of them ends the work.
+async fn answer(context: Context, question: Question, posted: Posted, parts: Parts, room: OwnedSemaphorePermit) {
+    let queries = context.queries.seen_in(&posted.sight);
     let said = tokio::select! {
+        biased;
         () = parts.closed() => return,
         () = context.closing.cancelled() => Err(stopping()),
-        said = say(&context.queries, question, &parts) => said,
+        () = posted.cancel.cancelled() => {
+            Err(Status::cancelled(format!("question {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", posted.id)))
+        }
+        said = say(&queries, question, &parts) => said,
     };
+    posted.end(said.clone().unwrap_or_else(|status| Outcome::Failed(status.message().to_owned())));
+    // An asker who does not read may never take the last word.
+    drop(room);
     if let Err(status) = said {
         // Whoever listened may have gone as well.
         let _ = parts.send(Err(status)).await;
     }
 }
 
-async fn say(queries: &dyn RunQueries, question: Question, parts: &Parts) -> Result<(), Status> {
+async fn say(queries: &dyn RunQueries, question: Question, parts: &Parts) -> Result<Outcome, Status> {
     let began = Instant::now();
     let end = match question.explain {
         true => queries.explain(question.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default())),
@@ -120,8 +131,9 @@ async fn say(queries: &dyn RunQueries, question: Question, parts: &Parts) -> Res
     if let Some(plan) = plan {
         send(parts, plan).await;
     }
+    let outcome = end.error.as_ref().map_or(Outcome::Succeeded(end.rows), |error| Outcome::Failed(error.message.clone()));
     send(parts, Part::End(v1::QueryEnd { seconds: began.elapsed().as_secs_f64(), ..end })).await;
-    Ok(())
+    Ok(outcome)
 }
 
 fn wrong(error: &JobError) -> v1::QueryEnd {

@@ -8,6 +8,7 @@ use sheaf_proto::v1;
 use tonic::Status;
 
 use super::unavailable;
+use crate::board::names_question;
 use crate::context::Context;
 
 /// Jobs named when a prefix is ambiguous.
@@ -20,6 +21,9 @@ const STATES: &[&str] = &["queued", "running", "succeeded", "failed", "cancelled
 pub async fn find(context: &Context, text: &str) -> Result<(JobId, JobRecord), Status> {
     if text.is_empty() || text.len() > 64 {
         return Err(Status::not_found(format!("`{text}` is no job id: give an id or the beginning of one")));
+    }
+    if names_question(text) && context.board.question(text).is_ok() {
+        return Err(Status::invalid_argument(format!("{text} is a question, not a job: it can be shown and cancelled")));
     }
     let prefix = text.to_ascii_uppercase();
     let begin = JobId(prefix.clone());
@@ -43,7 +47,7 @@ pub async fn find(context: &Context, text: &str) -> Result<(JobId, JobRecord), S
 
 /// The newest jobs that a listing asks for, and how many there are in all.
 pub async fn matching(context: &Context, request: v1::ListJobsRequest) -> Result<(Vec<(JobId, JobRecord)>, u32), Status> {
-    let v1::ListJobsRequest { state, namespace, limit } = request;
+    let v1::ListJobsRequest { state, namespace, limit, .. } = request;
     if !state.is_empty() && !STATES.contains(&state.as_str()) {
         return Err(Status::invalid_argument(format!("`{state}` is no state of jobs; there are {}", STATES.join(", "))));
     }
@@ -59,6 +63,20 @@ pub async fn matching(context: &Context, request: v1::ListJobsRequest) -> Result
         (shown, found.len() as u32)
     });
     read.await.map_err(unavailable)
+}
+
+/// The newest questions that a listing asks for.
+pub fn questions(context: &Context, request: &v1::ListJobsRequest) -> Vec<v1::QuestionSummary> {
+    let mut questions = match request.state.as_str() {
+        _ if !request.namespace.is_empty() => Vec::new(),
+        state if request.ended_questions => context.board.questions(state),
+        "" | "running" => context.board.questions("running"),
+        _ => Vec::new(),
+    };
+    if request.limit > 0 {
+        questions.truncate(request.limit as usize);
+    }
+    questions
 }
 
 /// A state's name for people and programs.

@@ -90,6 +90,7 @@ impl Briefs {
             cancel_requested: record.cancel_requested,
             retry_of: brief.retry_of.clone(),
             phases: phases(record),
+            stages: if phase.is_some_and(|p| p.name == "prepare") { context.board.stages(job) } else { Vec::new() },
             estimate: Some(brief.estimate),
             ..Default::default()
         })

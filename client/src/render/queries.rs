@@ -1,0 +1,175 @@
+//! Questions in SQL and the stages of queries, for people and for programs.
+
+use serde_json::{Value, json};
+use sheaf_proto::v1;
+
+use super::jobs::{short, when};
+use super::{Align, Look, Mark, facts, format, table};
+
+/// A listing.
+pub fn question_table(questions: &[v1::QuestionSummary], now_ms: u64, look: &Look) -> String {
+    if questions.is_empty() {
+        return "no questions; `sheaf sql` asks one".to_owned();
+    }
+    let heads = [
+        ("question", Align::Whole),
+        ("asked by", Align::Left),
+        ("state", Align::Whole),
+        ("progress", Align::Left),
+        ("time", Align::Whole),
+        ("statement", Align::Left),
+    ];
+    let row = |q: &v1::QuestionSummary| {
+        vec![q.question.clone(), who(q), q.state.clone(), short(&going(q)), took(q, now_ms), short(&one_line(&q.sql))]
+    };
+    table(look, &heads, &questions.iter().map(row).collect::<Vec<_>>())
+}
+
+/// All that is known of a question; what went wrong stands on top.
+pub fn question_card(question: &v1::QuestionSummary, now_ms: u64, look: &Look) -> String {
+    let failed = !question.error.is_empty();
+    let error = if failed { format!("{} {}\n\n", look.mark(Mark::Bad), question.error) } else { String::new() };
+    let known = [
+        ("state", question.state.clone()),
+        ("asked by", format!("{} from {}", who(question), question.address)),
+        ("asked", when(question.started_ms, now_ms)),
+        ("time", took(question, now_ms)),
+        ("progress", if failed { String::new() } else { going(question) }),
+        ("statement", question.sql.clone()),
+    ];
+    let known: Vec<_> =
+        known.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.to_owned(), text)).collect();
+    let title = look.bold(&format!("Question {}", question.question));
+    format!("{error}{title}\n{}{}", facts(&known, look), stage_section(&question.stages, look))
+}
+
+/// The part of a card about stages; nothing where there are none.
+pub fn stage_section(stages: &[v1::QueryStage], look: &Look) -> String {
+    if stages.is_empty() {
+        return String::new();
+    }
+    let heads = [
+        ("stage", Align::Right),
+        ("state", Align::Whole),
+        ("tasks", Align::Whole),
+        ("rows", Align::Right),
+        ("rows a task", Align::Left),
+        ("seconds a task", Align::Left),
+        ("does", Align::Left),
+    ];
+    let rows: Vec<Vec<String>> = stages.iter().map(|stage| stage_cells(stage, format::count).into()).collect();
+    format!("\n{} (a task: min/median/max)\n{}", look.bold("Stages of the query"), table(look, &heads, &rows))
+}
+
+/// Number, state, tasks, rows, rows a task, seconds a task, and what it does; rows as `count` writes them.
+pub fn stage_cells(stage: &v1::QueryStage, count: fn(u64) -> String) -> [String; 7] {
+    let spread = |spread: Option<v1::Spread>, write: fn(u64) -> String| {
+        spread.map(|s| [s.min, s.median, s.max].map(write).join("/")).unwrap_or_default()
+    };
+    let begun = |text: String| if stage.tasks > 0 { text } else { String::new() };
+    [
+        stage.stage.to_string(),
+        stage.state.clone(),
+        begun(format!("{}/{}", stage.tasks_done, stage.tasks)),
+        begun(count(stage.rows)),
+        spread(stage.task_rows, count),
+        spread(stage.task_ms, |ms| format!("{:.*}", if ms < 9_995 { 2 } else { 0 }, ms as f64 / 1e3)),
+        stage.does.clone(),
+    ]
+}
+
+/// The first stage that runs, in a few words.
+pub fn stage_now(stages: &[v1::QueryStage]) -> Option<String> {
+    let now = stages.iter().find(|stage| stage.state == "running")?;
+    Some(format!("stage {} of {}, {} of {} tasks", now.stage, stages.len(), now.tasks_done, now.tasks))
+}
+
+/// The name that was proven, and the one that the asker gave.
+pub fn who(question: &v1::QuestionSummary) -> String {
+    match question.user.is_empty() || question.user == question.asker {
+        true => question.asker.clone(),
+        false => format!("{} ({})", question.asker, question.user),
+    }
+}
+
+/// How long it ran, or has run.
+pub fn took(question: &v1::QuestionSummary, now_ms: u64) -> String {
+    let end = if question.ended_ms > 0 { question.ended_ms } else { now_ms };
+    format::seconds(end.saturating_sub(question.started_ms) as f64 / 1e3)
+}
+
+/// A statement without its layout.
+pub fn one_line(sql: &str) -> String {
+    sql.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn going(question: &v1::QuestionSummary) -> String {
+    let computed = question.stages.last().is_some_and(|stage| stage.state == "done");
+    match question.rows {
+        Some(rows) => format!("{} {}", format::count(rows), if rows == 1 { "row" } else { "rows" }),
+        None if question.ended_ms > 0 => question.error.lines().next().unwrap_or_default().to_owned(),
+        None if !question.waiting.is_empty() => question.waiting.clone(),
+        None if computed => "sending rows".to_owned(),
+        None => stage_now(&question.stages).unwrap_or_else(|| "planning".to_owned()),
+    }
+}
+
+/// A question for programs.
+pub fn question_json(question: &v1::QuestionSummary) -> Value {
+    let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
+    json!({
+        "question": question.question,
+        "asker": question.asker,
+        "user": text(&question.user),
+        "address": question.address,
+        "sql": question.sql,
+        "state": question.state,
+        "waiting": text(&question.waiting),
+        "started_ms": question.started_ms,
+        "ended_ms": (question.ended_ms > 0).then_some(question.ended_ms),
+        "rows": question.rows,
+        "error": text(&question.error),
+        "stages": stages_json(&question.stages),
+    })
+}
+
+/// Stages for programs.
+pub fn stages_json(stages: &[v1::QueryStage]) -> Value {
+    let spread = |s: v1::Spread| json!({"min": s.min, "median": s.median, "max": s.max});
+    let stage = |stage: &v1::QueryStage| {
+        json!({
+            "stage": stage.stage,
+            "does": stage.does,
+            "state": stage.state,
+            "tasks": stage.tasks,
+            "tasks_done": stage.tasks_done,
+            "tasks_running": stage.tasks_running,
+            "rows": stage.rows,
+            "task_rows": stage.task_rows.map(spread),
+            "task_ms": stage.task_ms.map(spread),
+        })
+    };
+    stages.iter().map(stage).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_card_says_who_asked_and_where_the_skew_is() {
+        let (state, spread) = ("running".to_owned(), Some(v1::Spread { min: 10, median: 20, max: 31_000 }));
+        let stage =
+            v1::QueryStage { stage: 1, state, tasks: 6, tasks_done: 5, task_rows: spread, task_ms: spread, ..Default::default() };
+        let mut question =
+            v1::QuestionSummary { asker: "local".into(), user: "ada".into(), stages: vec![stage], ..Default::default() };
+        let card = question_card(&question, 4_000, &Look::plain(120));
+        for part in ["local (ada)", "4.0 s", "stage 1 of 1, 5 of 6 tasks", "10/20/31,000", "0.01/0.02/31"] {
+            assert!(card.contains(part), "{part} is not in\n{card}");
+        }
+        question.stages[0].state = "done".into();
+        assert_eq!(going(&question), "sending rows");
+        question.stages.clear();
+        assert_eq!(going(&question), "planning");
+    }
+}

@@ -1,0 +1,58 @@
+//! What runs in SQL, on the screen: a question is a row among the jobs, and each query shows its stages below them.
+
+use ratatui::style::{Color, Modifier, Style};
+use ratatui::text::Line;
+use serde::{Serialize as _, Serializer};
+use sheaf_proto::v1;
+
+use super::snapshot::{JobRow, Snapshot};
+use super::tables::{fit, stage_line};
+use crate::render::queries::{one_line, question_json, stages_json, took, who};
+
+/// A question as it stands among the jobs.
+pub fn row(question: &v1::QuestionSummary) -> JobRow {
+    JobRow {
+        job: question.question.clone(),
+        name: who(question),
+        state: question.state.clone(),
+        phase: "sql".to_owned(),
+        done: question.stages.iter().map(|stage| u64::from(stage.tasks_done)).sum(),
+        total: question.stages.iter().map(|stage| u64::from(stage.tasks)).sum(),
+        note: question.waiting.clone(),
+        stages: question.stages.clone(),
+        ..JobRow::default()
+    }
+}
+
+/// A title and the stages of each query, the selected one first. Where there is no `room` for all, only stages that run.
+pub fn lines(snapshot: &Snapshot, selected: Option<&str>, width: usize, room: usize) -> Vec<Line<'static>> {
+    let all = snapshot.query_lines() <= room;
+    let mut rows = snapshot.rows();
+    rows.sort_by_key(|row| Some(row.job.as_str()) != selected);
+    let mut lines = Vec::new();
+    for row in rows {
+        let title = match snapshot.question(&row.job) {
+            Some(question) => {
+                format!("{} by {}, {}: {}", row.job, row.name, took(question, snapshot.now_ms), one_line(&question.sql))
+            }
+            None if row.stages.is_empty() => continue,
+            None => format!("{} prepare of {}", row.job, row.name),
+        };
+        lines.push(Line::styled(fit(&title, width, false), Style::new().add_modifier(Modifier::BOLD)));
+        for stage in row.stages.iter().filter(|stage| all || stage.state == "running") {
+            let color = if stage.state == "running" { Color::Reset } else { Color::Gray };
+            lines.push(Line::styled(stage_line(stage, width), Style::new().fg(color)));
+        }
+    }
+    lines
+}
+
+/// Writes questions as `sheaf jobs` does.
+pub fn write_questions<S: Serializer>(questions: &[v1::QuestionSummary], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(questions.iter().map(question_json))
+}
+
+/// Writes stages as `sheaf jobs` does.
+pub fn write_stages<S: Serializer>(stages: &[v1::QueryStage], to: S) -> Result<S::Ok, S::Error> {
+    stages_json(stages).serialize(to)
+}

@@ -1,0 +1,75 @@
+//! From the engine's graph of stages to what is shown of them.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use ballista_core::serde::protobuf::PartitionStats;
+use ballista_core::serde::protobuf::task_status::Status;
+use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
+use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
+
+use super::{Spread, StageState, StageView, words};
+use crate::scheduler::task_rows;
+
+/// The stages of a query by their numbers.
+pub(crate) fn stages(graph: &ExecutionGraphBox) -> Vec<StageView> {
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
+    let mut stages: Vec<_> = graph.stages().iter().map(|(number, stage)| view(*number, stage, now_ms)).collect();
+    stages.sort_by_key(|stage| stage.stage);
+    stages
+}
+
+fn view(number: usize, stage: &ExecutionStage, now_ms: u128) -> StageView {
+    let (state, tasks) = match stage {
+        ExecutionStage::UnResolved(_) => (StageState::Waiting, 0),
+        ExecutionStage::Resolved(stage) => (StageState::Running, stage.partitions),
+        ExecutionStage::Running(stage) => (StageState::Running, stage.partitions),
+        ExecutionStage::Successful(stage) => (StageState::Done, stage.partitions),
+        ExecutionStage::Failed(stage) => (StageState::Stopped, stage.partitions),
+    };
+    let steps = words::steps(stage.plan());
+    // The shard writer gives a row for each bucket: the rows that it wrote are those that it took.
+    let writes = steps.iter().any(|step| step == words::WRITE);
+    let (mut rows, mut times, mut running, mut ages) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for task in stage.task_infos().unwrap_or_default() {
+        match &task.task_status {
+            Status::Successful(_) => {
+                rows.push(if writes { rows_taken(stage, task) } else { task_rows(&task.task_status) });
+                times.push(task.end_exec_time.saturating_sub(task.start_exec_time) as u64);
+            }
+            Status::Running(on) => {
+                running.push(on.executor_id.clone());
+                ages.push(now_ms.saturating_sub(task.scheduled_time) as u64);
+            }
+            Status::Failed(_) => {}
+        }
+    }
+    let (busy_ms, longest) = (times.iter().sum(), times.iter().copied().max());
+    times.extend(ages.into_iter().filter(|age| Some(*age) > longest));
+    StageView {
+        stage: number as u32,
+        does: steps.join("; "),
+        state,
+        tasks: tasks as u32,
+        // One task may stand for all partitions of its stage.
+        tasks_done: if state == StageState::Done { tasks } else { rows.len() } as u32,
+        running,
+        rows: rows.iter().sum(),
+        busy_ms,
+        task_rows: Spread::of(rows),
+        task_ms: Spread::of(times),
+    }
+}
+
+/// Rows that earlier stages wrote for a task.
+fn rows_taken(stage: &ExecutionStage, task: &TaskInfo) -> u64 {
+    let inputs = match stage {
+        ExecutionStage::Running(stage) => &stage.inputs,
+        ExecutionStage::Successful(stage) => &stage.inputs,
+        ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) | ExecutionStage::Failed(_) => return 0,
+    };
+    let own = &task.global_input_partition_ids;
+    let locations = inputs.values().flat_map(|input| own.iter().filter_map(|at| input.partition_locations.get(at)));
+    // Only their form for the wire tells the rows.
+    let stats = locations.flatten().map(|location| location.partition_stats.into());
+    stats.filter_map(|stats: PartitionStats| u64::try_from(stats.num_rows).ok()).sum()
+}

@@ -1,0 +1,112 @@
+//! What runs in SQL can be seen in `jobs`, `top` and `/metrics`, and a question can be cancelled by somebody else.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+use sheaf_tests::process::collect;
+use sheaf_tests::{Cluster, Setup, write_parts};
+
+use super::exits;
+
+/// Billions of rows: it runs until it is cancelled.
+const ENDLESS: &str = "SELECT a.id, max(a.label) AS label, max(a.amount + b.amount * c.amount) AS x \
+     FROM t a JOIN t b ON a.label = b.label JOIN t c ON b.label = c.label GROUP BY a.id";
+
+const QUICK: &str = "SELECT a.id, a.label, b.id % 7 AS x FROM t a JOIN t b ON a.id = b.id WHERE a.id < 500";
+
+#[test]
+fn queries_are_seen_counted_and_cancelled() {
+    let setup = Setup::workers(0).coordinator(&["--admin", "127.0.0.1:0"]);
+    let mut cluster = Cluster::start(Path::new(super::PROGRAM), setup);
+    write_parts(&cluster.folder().join("data/parts"), 5, 3000);
+    a_question_waits_runs_and_is_cancelled(&mut cluster);
+    a_job_shows_its_stages_while_they_run(&mut cluster);
+    stages_are_known_afterwards(&mut cluster);
+    exits(&cluster.run(&["sql", "SELECT nothing"]), 2, "nothing");
+    exits(&cluster.run(&["jobs", "cancel", "QUUU"]), sheaf_records::exit::Exit::NotFound as i32, "question QUUU not found");
+    for (outcome, count) in [("succeeded", 2.0), ("failed", 1.0), ("cancelled", 2.0)] {
+        wait_metric(&mut cluster, &format!("sheaf_queries_ended_total{{outcome=\"{outcome}\"}}"), |n| n == count);
+    }
+    wait_metric(&mut cluster, "sheaf_query_rows_total{kind=\"prepare\"}", |n| n > 0.0);
+    wait_metric(&mut cluster, "sheaf_work_waiting", |n| n == 0.0);
+    cluster.finish();
+}
+
+fn a_question_waits_runs_and_is_cancelled(cluster: &mut Cluster) {
+    let mut ask = cluster.command(&["sql", ENDLESS, "--table", "t=data/parts/", "--target-partitions", "4"]);
+    let asker = ask.env("USER", "ada").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    wait_metric(cluster, "sheaf_work_waiting", |n| n == 1.0);
+    wait_metric(cluster, "sheaf_queries_running{kind=\"question\"}", |n| n == 1.0);
+    let question = &answer(cluster, &["jobs", "list", "--questions"])[0];
+    assert_eq!([&question["user"], &question["sql"], &question["waiting"]], ["ada", ENDLESS, "waits for a worker"]);
+    assert_eq!(answer(cluster, &["jobs", "list"]), json!([]));
+    let id = question["question"].as_str().unwrap();
+
+    cluster.start_worker(1);
+    wait_text(cluster, &["top", "--once"], &[id, "local (ada)", "busy", "group by id"]);
+    wait_text(cluster, &["jobs", "list"], &[id, "running"]);
+    wait_text(cluster, &["jobs", "show", id], &["local (ada) from 127.0.0.1", "Stages of the query"]);
+    wait_metric(cluster, "sheaf_work_waiting", |n| n >= 1.0);
+
+    let cancelled = answer(cluster, &["jobs", "cancel", &id[..5], "--wait"]);
+    assert_eq!(cancelled, json!({"job": id, "was": "running", "state": "cancelled", "cancelling": true}));
+    exits(&collect(asker, Instant::now()), 6, &format!("question {id} was cancelled"));
+    assert_eq!(answer(cluster, &["jobs", "show", id])["state"], "cancelled");
+    wait_text(cluster, &["top", "--once"], &["idle", "no jobs"]);
+}
+
+fn a_job_shows_its_stages_while_they_run(cluster: &mut Cluster) {
+    write_job(cluster, ENDLESS);
+    let job = cluster.submit("job.yaml", &[]);
+    wait_text(cluster, &["top", "--once"], &["prepare of seen", "busy", "write shards"]);
+    wait_text(cluster, &["jobs", "show", &job.id], &["prepare: stage ", "Stages of the query"]);
+    assert!(cluster.show(&job)["stages"].to_string().contains("join on label = label"));
+    cluster.run(&["jobs", "cancel", &job.id, "--wait"]).succeeded();
+}
+
+fn stages_are_known_afterwards(cluster: &mut Cluster) {
+    let rows = cluster.run(&["sql", QUICK, "--table", "t=data/parts/", "-o", "json"]).succeeded().stdout.lines().count();
+    write_job(cluster, QUICK);
+    let job = cluster.submit("job.yaml", &[]);
+    cluster.wait_model(&job);
+    let question = answer(cluster, &["jobs", "list", "--questions", "--state", "succeeded"])[0].clone();
+    for shown in [question, cluster.show(&job)] {
+        let last = shown["stages"].as_array().unwrap().last().unwrap();
+        assert!(last["rows"] == rows && last["state"] == "done" && last["task_rows"]["max"].as_u64() > Some(0), "{last}");
+    }
+    wait_text(cluster, &["jobs", "logs", &job.id], &["query stage 1 done", "write shards", "min/median/max"]);
+}
+
+fn write_job(cluster: &Cluster, prepare: &str) {
+    let rest = "columns: {target: label, key: id}\ntrain: {algorithm: logistic_regression, l2: 0.01}";
+    cluster.write("job.yaml", &format!("version: 1\nname: seen\ntables: {{t: data/parts/}}\nprepare: {prepare}\n{rest}\n"));
+}
+
+fn answer(cluster: &Cluster, arguments: &[&str]) -> Value {
+    cluster.run(&[arguments, &["-o", "json"]].concat()).succeeded().json()
+}
+
+/// Waits until a command says all the parts.
+fn wait_text(cluster: &mut Cluster, arguments: &[&str], parts: &[&str]) {
+    let text = cluster.until(&format!("{arguments:?} to say {parts:?}"), |cluster| {
+        Some(cluster.run(arguments).succeeded().stdout).filter(|text| parts.iter().all(|part| text.contains(part)))
+    });
+    // Shown if something later fails.
+    println!("{text}");
+}
+
+fn wait_metric(cluster: &mut Cluster, series: &str, fits: impl Fn(f64) -> bool) {
+    cluster.until(series, |cluster| {
+        let opened: Value = serde_json::from_str(cluster.log().lines().find(|line| line.contains("admin port open"))?).ok()?;
+        let address = opened["address"].as_str()?;
+        let (mut stream, mut page) = (TcpStream::connect(address).unwrap(), String::new());
+        write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
+        stream.read_to_string(&mut page).unwrap();
+        let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')).unwrap();
+        fits(value.parse().unwrap()).then_some(())
+    });
+}
