@@ -1,0 +1,76 @@
+# All pods share one certificate, since a join token serves one worker once. No `replicas`: the scaler or the overlay says how many.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: sheaf-worker
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/name: sheaf-worker}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: sheaf-worker}
+    spec:
+      serviceAccountName: sheaf
+      automountServiceAccountToken: false
+      # Links would be variables named SHEAF_…, like the program's own.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 40
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: sheaf
+          image: sheaf
+          args:
+            - worker
+            - --join=sheaf-coordinator:7433
+            - --listen=0.0.0.0:7435
+            - --advertise=$(POD_IP)
+            - --admin=127.0.0.1:9433
+            - --threads=$(THREADS)
+            - --memory=$(MEMORY_MIB)MiB
+            - --spill=/var/cache/sheaf
+            - --allow=$(STORE)
+            - --allow=$(DATA)
+            - --tls-ca=/etc/sheaf/ca.pem
+            - --tls-cert=/etc/sheaf/worker.pem
+            - --tls-key=/etc/sheaf/worker.key
+          env:
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: THREADS, valueFrom: {resourceFieldRef: {resource: requests.cpu}}}
+            - {name: MEMORY_MIB, valueFrom: {resourceFieldRef: {resource: requests.memory, divisor: 1Mi}}}
+          envFrom:
+            - configMapRef: {name: sheaf}
+            - secretRef: {name: sheaf-stores, optional: true}
+          ports: [{name: rows, containerPort: 7435}]
+          resources:
+            requests: {cpu: "4", memory: 8Gi, ephemeral-storage: 10Gi}
+            limits: {memory: 10Gi}
+          # The admin port is on loopback, which the kubelet cannot reach.
+          startupProbe:
+            exec: {command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:9433/livez"]}
+            timeoutSeconds: 6
+            periodSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            exec: {command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:9433/livez"]}
+            timeoutSeconds: 6
+            failureThreshold: 6
+          readinessProbe:
+            exec: {command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:9433/readyz"]}
+            timeoutSeconds: 6
+            periodSeconds: 5
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+          volumeMounts:
+            - {name: spill, mountPath: /var/cache/sheaf}
+            - {name: tls, mountPath: /etc/sheaf, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        # Mode 0440: the program refuses a key that everybody can read.
+        - {name: tls, secret: {secretName: sheaf-worker, defaultMode: 288}}
+        - {name: spill, emptyDir: {}}
+        - {name: tmp, emptyDir: {}}
