@@ -1,0 +1,92 @@
+"""The part of check.sh that looks across files, and takes out of them what a validator can read: check.py WORK SCHEMA."""
+
+import json
+import re
+import sys
+from pathlib import Path
+
+import jsonschema
+import yaml
+
+WORK = Path(sys.argv[1])
+SUFFIXES = {"gauge": [""], "counter": ["_total"], "info": ["_info"], "histogram": ["_bucket", "_sum", "_count"]}
+
+
+def read(file):
+    return Path(file).read_text(encoding="utf-8")
+
+
+def refuse(what, names):
+    if names:
+        sys.exit(f"{what}: {', '.join(sorted(names))}")
+
+
+def cloud_init():
+    config = yaml.safe_load(re.sub(r"\$\{\w+\}", "true", read("vm/cloud-init.yaml")))
+    jsonschema.Draft4Validator(json.loads(read(sys.argv[2]))).validate(config)
+    (WORK / "runcmd.sh").write_text("\n".join(["#!/bin/sh", *config["runcmd"]]))
+
+
+def pods(objects):
+    """Schemas know neither which variables are set nor which volumes there are."""
+    maps = {o["metadata"]["name"]: o["data"] for o in objects if o["kind"] == "ConfigMap"}
+    for spec in (o["spec"] for o in objects if "template" in o.get("spec", {})):
+        pod = spec["template"]["spec"]
+        volumes = {v["name"] for v in pod["volumes"]} | {c["metadata"]["name"] for c in spec.get("volumeClaimTemplates", [])}
+        refuse("no such ConfigMap", {v["configMap"]["name"] for v in pod["volumes"] if "configMap" in v} - set(maps))
+        for container in pod["containers"] + pod.get("initContainers", []):
+            known = {variable["name"] for variable in container.get("env", [])}
+            known.update(*(maps[s["configMapRef"]["name"]] for s in container.get("envFrom", []) if "configMapRef" in s))
+            refuse("no such variable", set(re.findall(r"\$\((\w+)\)", str(container.get("args")))) - known)
+            refuse("no such volume", {mount["name"] for mount in container["volumeMounts"]} - volumes)
+
+
+def as_autoscaler(scaler):
+    """KEDA's schema is not at hand; that of the object which it makes is."""
+    spec = scaler["spec"]
+    return {
+        "apiVersion": "autoscaling/v2",
+        "kind": "HorizontalPodAutoscaler",
+        "metadata": scaler["metadata"],
+        "spec": {
+            "scaleTargetRef": {"kind": "Deployment", **spec["scaleTargetRef"]},
+            "minReplicas": spec["minReplicaCount"],
+            "maxReplicas": spec["maxReplicaCount"],
+            **spec["advanced"]["horizontalPodAutoscalerConfig"],
+        },
+    }
+
+
+def alerts():
+    rules = [rule for group in yaml.safe_load(read("monitoring/rules.yaml"))["groups"] for rule in group["rules"]]
+    cases = [case for test in yaml.safe_load(read("monitoring/rules.test.yaml"))["tests"] for case in test["alert_rule_test"]]
+    tested = {c["alertname"] for c in cases if c["exp_alerts"]} & {c["alertname"] for c in cases if not c["exp_alerts"]}
+    refuse("not tested both silent and firing", {rule["alert"] for rule in rules} - tested)
+
+
+def queries(scaler):
+    panels = json.loads(read("monitoring/dashboard.json"))["panels"]
+    found = [target["expr"].replace("$__rate_interval", "5m") for panel in panels for target in panel.get("targets", [])]
+    found += [trigger["metadata"]["query"] for trigger in scaler["spec"]["triggers"]]
+    rules = [{"record": f"query:{number}", "expr": query} for number, query in enumerate(found)]
+    (WORK / "queries.yaml").write_text(yaml.safe_dump({"groups": [{"name": "queries", "rules": rules}]}))
+
+
+def metrics(scaler):
+    rows = re.findall(rf"^\| `(sheaf_\w+)` \| ({'|'.join(SUFFIXES)}) \|", read("../docs/metrics.md"), re.MULTILINE)
+    used = re.findall(r"\bsheaf_\w+", read("monitoring/rules.yaml") + read("monitoring/dashboard.json") + str(scaler))
+    refuse("not in docs/metrics.md", set(used) - {name + suffix for name, kind in rows for suffix in SUFFIXES[kind]})
+
+
+def main():
+    objects = list(yaml.safe_load_all(read(WORK / "example.yaml")))
+    (scaler,) = (o for o in objects if o["kind"] == "ScaledObject")
+    (WORK / "built-in.yaml").write_text(yaml.safe_dump_all(as_autoscaler(o) if o is scaler else o for o in objects))
+    cloud_init()
+    pods(objects)
+    alerts()
+    queries(scaler)
+    metrics(scaler)
+
+
+main()
