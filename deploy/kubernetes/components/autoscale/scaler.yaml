@@ -18,7 +18,7 @@ spec:
       metricType: AverageValue
       metadata:
         # The gauge falls to nothing at the end of every step; its recent peak is the size of the work.
-        query: max(max_over_time(sheaf_work_waiting{namespace="sheaf"}[2m]))
+        query: max(max_over_time(sheaf_work_waiting{namespace="sheaf"}[5m]))
         # Shards and tasks for one worker: four for each of its threads.
         threshold: "16"
         # No numbers are an error, which keeps the workers, and not a zero, which would send them away.
