@@ -13,7 +13,7 @@ const LARGE: &[&str] = &[
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["common", "workers", "jobs", "nodes", "queries"].map(|name| format!("sheaf/v1/{name}.proto"));
+    let files = ["common", "workers", "jobs", "nodes", "queries", "triggers"].map(|name| format!("sheaf/v1/{name}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed={file}");
     }

@@ -1,10 +1,12 @@
 //! The command line: what can be typed, with examples. Values are checked here, once.
 
+mod at_work;
 mod cluster;
 mod jobs;
 mod models;
 mod predict;
 mod rows;
+mod triggers;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use sheaf_runtime::telemetry::LogFormat;
 use crate::command::pki::PkiCommand;
 use crate::generate;
 use crate::render::format;
+pub use at_work::{AlertArgs, CleanArgs, KeepArgs, MonitorArgs, ServeArgs, StoreCommand};
 pub use cluster::{
     AskArgs, ClusterCommand, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, DrainArgs, ProofArgs, StartArgs,
     StatusArgs, TlsArgs, WorkerArgs,
@@ -24,9 +27,12 @@ pub use cluster::{
 pub use jobs::{
     CancelArgs, JobsCommand, JobsListArgs, LogsArgs, ReportArgs, RetryArgs, ShowJobArgs, SubmitArgs, WaitArgs, WatchArgs,
 };
-pub use models::{CompareArgs, ExportArgs, ImportArgs, ListArgs, ModelsCommand, PublishArgs, ReproduceArgs, ShowArgs};
+pub use models::{
+    AliasArgs, CardArgs, CompareArgs, ExportArgs, ImportArgs, ListArgs, ModelsCommand, PublishArgs, ReproduceArgs, ShowArgs,
+};
 pub use predict::PredictArgs;
 pub use rows::{AfterArgs, DataCommand, DataSchemaArgs, HeadArgs, LookArgs, ProfileArgs, RowFormat, SqlArgs, Stage, TextArgs};
+pub use triggers::{AddTriggerArgs, TriggerArgs, TriggersCommand};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -40,6 +46,7 @@ Examples:
   sheaf sql 'SELECT count(*) AS n FROM t' --table t=data/ --workers 2
   sheaf models list
   sheaf predict card-fraud@latest --table transactions=new/ --to scored/
+  sheaf serve card-fraud@latest                  predictions over HTTP
 
 A cluster by hand, on one machine:
   sheaf coordinator --state state/ --store store/ --allow data/
@@ -98,7 +105,26 @@ pub enum Command {
         after_help = "Examples:\n  sheaf predict card-fraud@latest --table transactions=new/ --to scored/\n  sheaf predict card-fraud@3 --input prepared.parquet --to scored/ --workers 4\n  sheaf predict card-fraud@3 --input new/ --to why/ --explain=5\n\nContributions, leaves and stages are those of models of trees. Contributions are Shapley values on the scale of the\nscore (log-odds for two classes): with `base_value` they add up to it.\nWithout --workers the scoring runs in this process, without any cluster; the bits are the same."
     )]
     Predict(PredictArgs),
-    /// Lists and shows models of the registry
+    /// Scores rows over HTTP: MLflow's /invocations and the Open Inference Protocol; JSON, CSV and Arrow
+    #[command(
+        after_help = "Examples:\n  sheaf serve card-fraud@production churn@3\n  curl localhost:8080/v2/models/card-fraud\n  curl localhost:8080/invocations -H 'Content-Type: text/csv' --data-binary @rows.csv"
+    )]
+    Serve(Box<ServeArgs>),
+    /// Compares new rows and their predictions with those of training, and measures the model where there are labels
+    #[command(
+        after_help = "The exit code is 8 if a limit of the model's `monitor` is broken.\n\nExamples:\n  sheaf monitor card-fraud@production --table transactions=april/ --labels chargebacks/\n  sheaf monitor card-fraud --history --report drift.html"
+    )]
+    Monitor(Box<MonitorArgs>),
+    /// Starts jobs on a cluster at a time, on new files, after another job, or when a model breaks a limit
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  sheaf triggers add retrain job.yaml --on-limit card-fraud@production\n  sheaf triggers list"
+    )]
+    Triggers(TriggersCommand),
+    /// Makes room in the store
+    #[command(subcommand, after_help = "Example:\n  sheaf store clean --keep-jobs 30d")]
+    Store(StoreCommand),
+    /// Lists, shows, compares and promotes models of the registry
     #[command(subcommand, after_help = "Examples:\n  sheaf models list\n  sheaf models show card-fraud@latest")]
     Models(ModelsCommand),
     /// Answers a SELECT over tables, on a cluster

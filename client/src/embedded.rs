@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 /// Environment variable that carries the allowed stores to worker processes.
-pub const STORES_VARIABLE: &str = "SHEAF_STORES";
+pub const STORES_VARIABLE: &str = "SHEAF_EMBEDDED_STORES";
 
 /// A client of the coordinator.
 pub type Client = JobServiceClient<Channel>;
@@ -98,6 +98,7 @@ impl Embedded {
             namespace_limits: Default::default(),
             admin: None,
             checkpoint_every: CHECKPOINT_EVERY,
+            duty: Default::default(),
         };
         let coordinator = Coordinator::start(coordinator).await?;
         let (give_up, given_up) = watch::channel(None);

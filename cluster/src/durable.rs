@@ -118,6 +118,13 @@ pub enum Entry {
         /// Leader's time.
         now: Millis,
     },
+    /// What outlives jobs changes, all of it or none: triggers with how far they have come, alerts that are still to be sent.
+    Kept {
+        /// Small JSON texts by name; `None` removes one.
+        changes: Vec<(String, Option<String>)>,
+        /// Leader's time.
+        now: Millis,
+    },
 }
 
 /// Where bytes are.
@@ -266,6 +273,9 @@ pub struct Durable {
     pub clock: Millis,
     /// Join tokens that were used, by their digests, until they end.
     pub tokens: BTreeMap<String, UsedToken>,
+    /// What [`Entry::Kept`] has left.
+    #[serde(default)]
+    pub kept: BTreeMap<String, String>,
 }
 
 /// A join token that was used.
@@ -334,6 +344,16 @@ impl Durable {
                 Ok(reply)
             }
             Entry::TokenUsed { token, key, expires, now } => self.use_token(token, UsedToken { key, expires }, now),
+            Entry::Kept { changes, now } => {
+                self.tick(now);
+                for (name, text) in changes {
+                    match text {
+                        Some(text) => self.kept.insert(name, text),
+                        None => self.kept.remove(&name),
+                    };
+                }
+                Ok(Reply::Ok)
+            }
         }
     }
 

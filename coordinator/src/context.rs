@@ -5,12 +5,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::durable::{Entry, Reply};
-use sheaf_cluster::id::Millis;
+use sheaf_cluster::id::{JobId, Millis};
 use sheaf_dataflow::stores::Stores;
 use sheaf_proto::v1;
 use sheaf_query::Queries;
 use sheaf_records::documents::Documents;
 use sheaf_records::fault::Fault;
+use sheaf_records::needs::{NEEDS, Needs};
 use sheaf_records::order::{Existing, ModelId, Order};
 use sheaf_records::registry::Registry;
 use tokio_util::sync::CancellationToken;
@@ -48,6 +49,8 @@ pub struct Context {
     pub metrics: Metrics,
     /// Time between checkpoints.
     pub checkpoint_every: Duration,
+    /// Its log outlives the process.
+    pub is_durable: bool,
     /// Set when the coordinator stops: nothing new is taken, streams end.
     pub closing: CancellationToken,
 }
@@ -76,6 +79,17 @@ pub struct Spec {
     /// What was expected of it when it was accepted.
     #[serde(default)]
     pub estimate: Estimate,
+    /// The trigger that submitted it, and why.
+    #[serde(default)]
+    pub cause: Option<String>,
+}
+
+impl Spec {
+    /// An order that has not been checked.
+    pub fn of(order: Order) -> Self {
+        let (data, estimate) = Default::default();
+        Self { order, now_ns: 0, data, existing: None, earlier: None, scored: None, retry_of: None, estimate, cause: None }
+    }
 }
 
 /// What a job will take, as far as it is known before it starts.
@@ -141,6 +155,11 @@ impl Context {
             Err(ConsensusError::Stopped { .. }) => std::future::pending().await,
             Err(error) => Err(Fault::internal(error)),
         }
+    }
+
+    /// Tells cleaners by which documents a job is remembered.
+    pub async fn needs(&self, job: &JobId, documents: Vec<String>, ended: bool) -> Result<(), Fault> {
+        self.registry.shelf().write(&format!("jobs/{job}/{NEEDS}"), &Needs { documents, ended }).await
     }
 
     /// Refuses what is new when the coordinator is stopping.

@@ -4,6 +4,7 @@
 //! | point | what has just happened |
 //! |---|---|
 //! | `after-submit-logged` | a job is in the log, nobody was told and nothing runs |
+//! | `after-firing` | the cause of a trigger is in the log; its job is not |
 //! | `after-journal` | what a phase gave is in the log |
 //! | `after-checkpoint-object` | a checkpoint's object is in the store; nothing names it yet |
 //! | `before-pointer` | a checkpoint is about to be named in the log |

@@ -8,6 +8,7 @@ pub mod consensus;
 pub mod context;
 pub mod crash;
 pub mod driver;
+pub mod duty;
 pub mod event_loop;
 pub mod feed;
 pub mod health;

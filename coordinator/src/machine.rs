@@ -75,7 +75,7 @@ impl From<Durable2> for Durable {
     fn from(old: Durable2) -> Self {
         let Durable2 { term, jobs, keys, ended, clock, tokens } = old;
         let jobs = jobs.into_iter().map(|(id, job)| (id, job.into())).collect();
-        Self { term, jobs, keys, ended, clock, tokens }
+        Self { term, jobs, keys, ended, clock, tokens, kept: BTreeMap::new() }
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
     fn a_snapshot_of_before_is_the_same_state() {
         let mut jobs = Jobs::default();
         entries().into_iter().for_each(|entry| assert!(!matches!(jobs.apply(entry), Reply::Rejected(_))));
-        let Durable { term, jobs: records, keys, ended, clock, tokens } = jobs.0.clone();
+        let Durable { term, jobs: records, keys, ended, clock, tokens, .. } = jobs.0.clone();
         let of = |job: JobRecord| JobRecord2 {
             state: job.state,
             spec: job.spec,

@@ -12,6 +12,7 @@ use sheaf_runtime::metrics::{By, Count, Exposition, Level, Seconds, Spans};
 
 use crate::account::StepTotals;
 use crate::board::Counts;
+use crate::duty::DutyMetrics;
 
 /// Why a worker is gone.
 const LOSSES: &[&str] = &["stream", "silent", "drained"];
@@ -45,6 +46,7 @@ struct Inner {
     /// When jobs that wait were submitted.
     submitted: Mutex<BTreeMap<JobId, Millis>>,
     queries: Counts,
+    duty: DutyMetrics,
     events: Count,
     decision: Spans,
     commands: By<Count>,
@@ -97,6 +99,7 @@ impl Metrics {
             queue_wait: e.spans("job_queue_wait_seconds", "Time from a job's submission to its start"),
             submitted: Mutex::default(),
             queries: Counts::new(&mut e),
+            duty: DutyMetrics::new(&mut e),
             events: e.count("engine_events", "Events that the engine handled"),
             decision: e.spans("engine_decision_seconds", "Time of the engine for one event"),
             commands: e.counts("engine_commands", "What the engine wanted done", "command", COMMANDS),
@@ -135,6 +138,11 @@ impl Metrics {
     /// Everything in the OpenMetrics text format.
     pub fn text(&self) -> Result<String, String> {
         self.inner.exposition.text()
+    }
+
+    /// What is counted of triggers, alerts and models at work.
+    pub fn duty(&self) -> &DutyMetrics {
+        &self.inner.duty
     }
 
     /// What is counted of queries.

@@ -16,6 +16,7 @@ use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_server::JobServiceServer;
 use sheaf_proto::v1::node_service_server::NodeServiceServer;
 use sheaf_proto::v1::query_service_server::QueryServiceServer;
+use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
 use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
 use sheaf_query::Queries;
 use sheaf_records::documents::Documents;
@@ -38,6 +39,7 @@ use crate::admin::CoordinatorPages;
 use crate::board::Board;
 use crate::consensus::{Consensus, ConsensusOptions};
 use crate::context::{Context, now};
+use crate::duty::{self, DutyOptions, Triggers};
 use crate::event_loop::{EventLoop, Input, channel};
 use crate::feed::Feeds;
 use crate::health::Health;
@@ -45,6 +47,7 @@ use crate::machine::Jobs as Machine;
 use crate::metrics::Metrics;
 use crate::service::nodes::Nodes;
 use crate::service::pieces::Pieces;
+use crate::service::triggers::TriggerDesk;
 use crate::{driver, joblog, service};
 
 /// Largest message to the node service.
@@ -81,6 +84,8 @@ pub struct CoordinatorOptions {
     pub admin: Option<SocketAddr>,
     /// Time between checkpoints: what a lost coordinator costs at most, or one step if that takes longer.
     pub checkpoint_every: Duration,
+    /// Triggers, alerts and cleaning.
+    pub duty: DutyOptions,
 }
 
 /// Time that streams and calls get to end when the coordinator stops.
@@ -142,6 +147,7 @@ impl Coordinator {
             feeds: feeds.clone(),
             metrics,
             checkpoint_every,
+            is_durable: !options.state_is_scratch,
             closing,
         };
         let nodes = Nodes::new(context.clone(), options.enrolling.as_ref())?;
@@ -149,7 +155,8 @@ impl Coordinator {
         let address = listener.local_addr()?;
         // Not as others propose: who only starts says what is wrong.
         context.log.propose(Entry::LeaderStarted { now: now() }).await.context("write to the durable log")?;
-        let running = lead(&context, &options, feeds, inbox).await?;
+        let triggers = Arc::new(Triggers::new(context.clone(), options.duty.clone()));
+        let running = lead(&context, &options, Arc::clone(&triggers), feeds, inbox).await?;
         let tasks = running.each_ref().map(JoinHandle::abort_handle);
         let (stop, stopped) = oneshot::channel();
         let (health, health_service) = Health::start().await;
@@ -161,7 +168,8 @@ impl Coordinator {
         health.serving().await;
         let states = (health.clone(), health_service);
         let (fail, failure) = watch::channel(None);
-        let serving = serve(context.clone(), nodes, door, accept(listener, tls), states, stopped, running);
+        let serving =
+            serve(context.clone(), (nodes, TriggerDesk(triggers)), door, accept(listener, tls), states, stopped, running);
         let server = tokio::spawn(async move {
             if let Err(reason) = serving.await {
                 error!(reason, "the coordinator cannot go on");
@@ -210,6 +218,7 @@ impl Coordinator {
 async fn lead(
     context: &Context,
     options: &CoordinatorOptions,
+    triggers: Arc<Triggers>,
     feeds: Feeds,
     inbox: mpsc::UnboundedReceiver<Input>,
 ) -> anyhow::Result<[JoinHandle<()>; 2]> {
@@ -243,9 +252,11 @@ async fn lead(
     let heartbeat = options.worker_timeout / 10;
     let event_loop = tokio::spawn(EventLoop::new(engine, feeds, heartbeat, context.metrics.clone()).run(inbox));
     let (context, supervised) = (context.clone(), driver::supervise(context.clone(), inbox_of_drivers));
+    let duty = options.duty.clone();
     let drivers = tokio::spawn(async move {
         tokio::select! {
             () = supervised => {}
+            never = Box::pin(duty::run(&context, &duty, &triggers)) => match never {},
             () = joblog::keep(context.clone()) => {}
             () = async { driver::sweep(context.clone(), ended).await; std::future::pending().await } => {}
         }
@@ -256,7 +267,7 @@ async fn lead(
 /// Serves until it is told to stop, or until the coordinator cannot go on: then the error says why.
 async fn serve(
     context: Context,
-    nodes: Nodes,
+    (nodes, triggers): (Nodes, TriggerDesk),
     door: Door,
     connections: ReceiverStream<Result<Connection, Infallible>>,
     (health, health_service): (Health, HealthServer<impl HealthService>),
@@ -284,6 +295,7 @@ async fn serve(
         .add_service(workers)
         .add_service(jobs)
         .add_service(queries)
+        .add_service(TriggerServiceServer::new(triggers))
         .add_service(nodes)
         .add_service(health_service)
         .serve_with_incoming_shutdown(connections, closing.clone().cancelled_owned());

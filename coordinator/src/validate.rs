@@ -4,6 +4,7 @@
 pub mod baseline;
 mod evaluation;
 mod existing;
+pub mod monitor;
 mod search;
 mod sections;
 mod warm;
@@ -23,9 +24,9 @@ use sheaf_records::documents::Documents;
 use sheaf_records::fault::Fault;
 use sheaf_records::order::{Existing, ModelId, Order, Predict};
 use sheaf_records::registry::Registry;
+use sheaf_score::watcher::Watcher;
 
 use crate::context::{Context, Estimate};
-use crate::driver::predict_rows;
 
 /// What planning may look into.
 #[derive(Clone, Copy)]
@@ -145,8 +146,10 @@ async fn plan_training(sources: &Sources<'_>, job: &Job, now_ns: i64) -> Result<
     search::check(job, &planned)?;
     if let Some(train) = &job.train {
         evaluation::check(sources, job, task_of(train), &planned).await?;
+        monitor::check(job, task_of(train), &planned)?;
     }
     let columns = fitting.roles();
+    monitor::check_read(job, &columns)?;
     let scored = match &job.predict {
         Some(section) => Some(sections::plan_scored(stores, job, section, &planned, &columns, now_ns).await?),
         None => None,
@@ -366,7 +369,10 @@ async fn predict(context: &Context, order: &Predict, now_ns: i64) -> Result<Chec
     let artifact = load_artifact(context, order).await?;
     let planned = plan(&order.job, &context.stores, now_ns).await?;
     let session = context.stores.session(now_ns);
-    predict_rows(artifact, order).compile(planned.schema.clone(), &session).map_err(Fault::from)?;
+    let watcher = Watcher::of_order(&context.registry, order, &artifact).await?;
+    sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema)
+        .compile(planned.schema.clone(), &session)
+        .map_err(Fault::from)?;
     // Whether the folder may be written is known before anything runs.
     let target = order.target(String::new());
     target.check(&context.stores).await?;

@@ -109,6 +109,7 @@ impl Rows {
         };
         let Job { version, name, seed, params, shard_rows, .. } = job.clone();
         Ok(Job {
+            monitor: None,
             tune: None,
             version,
             name,

@@ -109,7 +109,7 @@ impl Rows<'_> {
             Output { name: name.clone(), source }
         };
         let view = View { outputs: typed.iter().map(output).collect(), ..View::of(typed.clone()) };
-        let params = json!({"draw": Draw { seed: 0, rows }});
+        let params = json!({"draw": Draw { seed: 0, rows, edges: 0 }});
         let found = self.run(&view, "profile", params).await?;
         let found: ProfileOutput = serde_json::from_value(found).map_err(|e| DataError::internal("profile", e))?;
         let mut columns = found.columns;

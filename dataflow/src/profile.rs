@@ -38,11 +38,16 @@ pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
     let outputs = frame.cols.iter().filter_map(|column| Some(Output { name: column.name.clone(), source: source(column)? }));
     let view = View { outputs: outputs.collect(), split: SplitRule::of(job), ..View::of(frame.inputs()) };
     let (program, params) = match trains {
-        true => ("profile", json!({"draw": Draw { seed: job.seed, rows }})),
+        true => ("profile", json!({"draw": draw(job, rows)})),
         false => ("moments", json!({})),
     };
     let program = ProgramSpec { name: program.into(), params, schema: view.schema() };
     FitRequest { label: "profile".into(), view, program }
+}
+
+/// The training rows that are described, of so many. A model that says how it is to be watched keeps their spread more finely.
+pub fn draw(job: &Job, rows: u64) -> Draw {
+    Draw { seed: job.seed, rows, edges: if job.monitor.is_some() { 1000 } else { 100 } }
 }
 
 /// Columns whose texts are read anyway when their categories are fitted. None where the steps are those of an earlier model,

@@ -4,6 +4,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
+use sheaf_learn::drift::Tally;
 
 use crate::features::FitError;
 use crate::matrix::{CompiledMatrix, Matrix};
@@ -76,6 +77,21 @@ impl CompiledRows {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => 0,
             CompiledRows::Scores(scorer) => scorer.bytes_at_once(),
         }
+    }
+
+    /// The count of no rows, if they are watched.
+    pub fn tally(&self) -> Option<Tally> {
+        let CompiledRows::Scores(scorer) = self else { return None };
+        scorer.tally()
+    }
+
+    /// As [`CompiledRows::make`], counting into a [`CompiledRows::tally`].
+    pub fn make_counting(&self, shard: &PreparedShard, tally: &mut Option<Tally>) -> Result<RecordBatch, FitError> {
+        let made = self.make(shard)?;
+        if let (CompiledRows::Scores(scorer), Some(tally)) = (self, tally) {
+            scorer.count(&shard.batch, &made, tally)?;
+        }
+        Ok(made)
     }
 
     /// What becomes of a shard, in the order of its rows.

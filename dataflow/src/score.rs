@@ -1,6 +1,7 @@
 //! Scoring: features and model over prepared rows, in a worker or in a local process, through this one
 //! function. A row's prediction has the same bits in every batch.
 
+mod counted;
 mod details;
 mod passing;
 
@@ -15,6 +16,7 @@ pub use passing::Passing;
 use serde::{Deserialize, Serialize};
 use sheaf_job::Details;
 use sheaf_job::features::frame::meant;
+use sheaf_learn::drift::Watch;
 use sheaf_learn::model::{Model, Score, Task, likeliest};
 use sheaf_learn::shard::{EncodedShard, Schema as ShardSchema};
 
@@ -42,18 +44,39 @@ pub struct Scorer {
     /// What the features of a linear model add on average: contributions are measured from it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expected: Vec<f64>,
+    /// What is counted on the way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<Arc<Watch>>,
 }
 
 impl Scorer {
     /// What writes the predictions of a model and nothing else.
     pub fn new(pipeline: Pipeline, model: Model) -> Self {
-        Self { pipeline, model, key: Vec::new(), keep: Vec::new(), details: Details::default(), expected: Vec::new() }
+        Self {
+            pipeline,
+            model,
+            key: Vec::new(),
+            keep: Vec::new(),
+            details: Details::default(),
+            expected: Vec::new(),
+            watch: None,
+        }
+    }
+
+    /// The same, counting prepared rows of these columns. Slices by a column that is not among them are left out.
+    #[must_use]
+    pub fn watching(self, mut watch: Option<Arc<Watch>>, prepared: &Schema) -> Self {
+        if let Some(watch) = &mut watch {
+            Arc::make_mut(watch).slices.retain(|name| prepared.column_with_name(name).is_some());
+        }
+        Self { watch, ..self }
     }
 
     /// Prepared columns that scoring reads, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
         let mut out = View::scoring(&self.pipeline).inputs();
         out.extend(self.key.iter().chain(&self.keep).cloned());
+        out.extend(self.watch.iter().flat_map(|watch| watch.slices.clone()));
         out.sort();
         out.dedup();
         out
@@ -105,6 +128,7 @@ impl Scorer {
             carried,
             classes,
             details,
+            watch: self.watch.clone(),
             schema: Arc::new(Schema::new(fields)),
         })
     }
@@ -120,6 +144,7 @@ pub struct CompiledScorer {
     carried: Vec<usize>,
     classes: Option<Classes>,
     details: Option<Columns>,
+    watch: Option<Arc<Watch>>,
     schema: SchemaRef,
 }
 

@@ -2,6 +2,7 @@
 //! with the access to them. Nothing else exists, for jobs as for SQL.
 
 mod azure;
+mod dated;
 mod gcs;
 mod kinds;
 mod location;
@@ -28,6 +29,7 @@ use url::Position;
 use crate::confine::{self, Confined};
 use crate::error::DataError;
 use crate::scan::pinned;
+pub use dated::Dated;
 pub use kinds::Access;
 pub use location::is_remote;
 pub(crate) use location::{locate, root};

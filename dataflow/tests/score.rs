@@ -64,6 +64,7 @@ fn train(job: &Job, batch: &RecordBatch) -> Scorer {
     let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
     let scorer = Scorer {
+        watch: None,
         pipeline,
         model,
         key: vec!["id".into()],

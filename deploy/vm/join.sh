@@ -59,8 +59,7 @@ write_settings() {
   done
   {
     printf "SHEAF_WORKER_OPTIONS='%s'\n" "$options ${SHEAF_OPTIONS:-}"
-    # By its older name: a worker that sees SHEAF_STORES takes itself for one of an embedded cluster.
-    [ -z "${SHEAF_STORES:-}" ] || printf "SHEAF_S3='%s'\n" "$SHEAF_STORES"
+    [ -z "${SHEAF_STORES:-}" ] || printf "SHEAF_STORES='%s'\n" "$SHEAF_STORES"
   } >/etc/sheaf/worker.env
   printf "SHEAF_CLOUD='%s'\nSHEAF_METADATA_URL='%s'\n" "$SHEAF_CLOUD" "${SHEAF_METADATA_URL:-}" >/etc/sheaf/spot.env
   # The unit sees the file system read-only, shared folders too.

@@ -42,6 +42,23 @@ pub struct Evaluate {
     /// Permutation importance and partial dependence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub explain: Option<Explanation>,
+    /// The model that it has to beat: `publish.promote` in a job file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub contest: Option<Contest>,
+}
+
+/// An alias that the new model takes if it is better on the test rows than the one that has it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Contest {
+    /// The alias.
+    pub alias: String,
+    /// What decides.
+    pub metric: String,
+    /// Whether more of it is better.
+    pub maximize: bool,
+    /// The whole interval of the gain must lie above this.
+    pub by: f64,
 }
 
 impl Evaluate {
@@ -55,6 +72,7 @@ impl Evaluate {
     pub fn metric_names(&self, task: Task) -> Vec<String> {
         let usual = if self.metrics.is_empty() { metrics::usual(task) } else { Vec::new() };
         let needed = self.limits.iter().map(|limit| &limit.metric).chain(self.threshold.iter().filter_map(Threshold::metric));
+        let needed = needed.chain(self.contest.iter().map(|contest| &contest.metric));
         self.built_in(usual.into_iter().chain(self.metrics.iter().chain(needed).map(String::as_str)))
     }
 
@@ -85,13 +103,14 @@ impl Evaluate {
         !self.own.is_empty() || self.confidence.is_some() || !self.slicings().is_empty() || !self.baselines().is_empty()
     }
 
-    /// The other models that limits name, each once.
+    /// The other models that limits and the contest name, each once.
     pub fn baselines(&self) -> Vec<&String> {
-        once_each(self.limits.iter().flat_map(Limit::baselines).map(|baseline| &baseline.model))
+        let limiting = self.limits.iter().flat_map(Limit::baselines).map(|baseline| &baseline.model);
+        once_each(limiting.chain(self.contest.iter().map(|contest| &contest.alias)))
     }
 }
 
-fn once_each<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+pub(crate) fn once_each<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut out = Vec::new();
     for item in items {
         if !out.contains(&item) {

@@ -10,6 +10,7 @@ mod evaluate;
 pub mod features;
 pub mod file;
 mod format;
+mod monitor;
 pub mod reading;
 pub mod reference;
 mod split;
@@ -24,8 +25,9 @@ use sheaf_learn::algorithms::warm_start;
 
 pub use csv::{CsvOptions, DateOrder};
 pub use details::{Details, Explain, MOST_CONTRIBUTIONS, MOST_ENTRIES, Refusal, not_of_trees};
-pub use evaluate::{Baseline, Confidence, Evaluate, Explanation, FOLDS, Fairness, Limit};
+pub use evaluate::{Baseline, Confidence, Contest, Evaluate, Explanation, FOLDS, Fairness, Limit};
 pub use format::Format;
+pub use monitor::{Bound, Monitor, WITHOUT_LABELS};
 pub use split::{Split, Strata};
 pub use time_split::{Bounds, Since, TimeSplit, written as written_time};
 pub use tune::{MOST_TRIALS, Tune};
@@ -77,6 +79,9 @@ pub struct Job {
     /// Metrics and limits.
     #[serde(default)]
     pub evaluate: Evaluate,
+    /// How the model is watched at work. Beside `model` and without `predict` the job is one look at its rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitor: Option<Box<Monitor>>,
     /// Where the model goes in the registry; absent: kept under the job's id.
     #[serde(default)]
     pub publish: Option<Publish>,
@@ -421,6 +426,7 @@ impl Job {
             train: None,
             tune: None,
             evaluate: Evaluate::default(),
+            monitor: None,
             publish: None,
             predict: None,
             write: Write::default(),

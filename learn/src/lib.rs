@@ -6,6 +6,7 @@ pub mod association;
 pub mod clusters;
 pub mod decision;
 pub mod distributions;
+pub mod drift;
 pub mod eigen;
 pub mod entry;
 pub mod explain;

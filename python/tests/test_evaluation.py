@@ -201,7 +201,7 @@ class Groups(Case):
             gated.run({"features": [{"drop": "debt"}]}, quiet=True)
         self.assertEqual(worse.exception.run.result.limits[0]["min"], first.metrics.test.auc)
         self.assertLess(worse.exception.run.result.baselines.production.differences.auc.interval[1], 0)
-        self.assertEqual(gated.run(quiet=True).result.model.version, 2)
+        self.assertEqual(gated.run(quiet=True).result.model.version, 1)
 
 
 class Certainty(Case):

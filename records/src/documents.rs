@@ -11,7 +11,8 @@ use sheaf_dataflow::stores::Stores;
 
 use crate::canonical::hash_bytes;
 use crate::fault::Fault;
-use crate::retry;
+use crate::shelf::Shelf;
+use crate::{needs, retry};
 
 /// Documents kept in memory, and the size of the largest such.
 const REMEMBERED: usize = 512;
@@ -52,14 +53,14 @@ impl Documents {
 
     /// Writes bytes under a hash that the caller computed. It is whole in the store when this returns.
     pub async fn put_bytes(&self, hash: &str, bytes: Bytes) -> Result<(), Fault> {
-        if self.remembers(hash) {
-            return Ok(());
-        }
         let location = self.location(hash)?;
-        let fresh = retry::store(|| self.stores.put_if_absent(&location, bytes.clone())).await?;
-        if !fresh && hash_bytes(&retry::store(|| self.stores.get(&location)).await?) != hash {
-            tracing::warn!(document = hash, "a stored document was damaged and is written anew");
+        if !retry::store(|| self.stores.put_if_absent(&location, bytes.clone())).await? {
+            // Its time tells a cleaner that it is in use again; one that is at work may have looked before.
             retry::store(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+            needs::outwait_cleaners(&Shelf { stores: self.stores.clone(), base: self.base.clone() }).await?;
+            if retry::store(|| self.stores.size(&location)).await?.is_none() {
+                retry::store(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+            }
         }
         self.remember(hash, bytes);
         Ok(())
@@ -101,10 +102,6 @@ impl Documents {
             true => Ok(join(&self.base, &format!("objects/{hash}.json"))),
             false => Err(Fault::internal(format!("`{hash}` is not a content hash"))),
         }
-    }
-
-    fn remembers(&self, hash: &str) -> bool {
-        self.seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner).contains_key(hash)
     }
 
     fn remember(&self, hash: &str, bytes: Bytes) {

@@ -1,12 +1,16 @@
 //! What is stored and what travels: orders and works as documents, models, their registry, exports and those of
 //! other libraries, and what ended badly.
 
+pub mod alert;
 pub mod artifact;
 pub mod canonical;
+pub mod clean;
 pub mod documents;
 pub mod exit;
 pub mod fault;
 pub mod foreign;
+pub mod needs;
+pub mod observation;
 pub mod onnx;
 pub mod order;
 pub mod output;
@@ -14,7 +18,19 @@ pub mod portable;
 pub mod profile;
 pub mod registry;
 pub mod retry;
+pub mod shelf;
+pub mod trigger;
 pub mod work;
+
+/// A time as records write it: RFC 3339 in UTC, to the second.
+pub fn written_time(ns: i64) -> String {
+    chrono::DateTime::from_timestamp_nanos(ns).to_rfc3339_opts(chrono::SecondsFormat::Secs, true)
+}
+
+/// This machine's clock, ns since 1970 UTC.
+pub fn now_ns() -> i64 {
+    chrono::Utc::now().timestamp_nanos_opt().unwrap_or(i64::MAX)
+}
 
 /// Rises, with a changelog entry, whenever the same job may give other bits.
 pub const NUMERIC_VERSION: u32 = 5;

@@ -47,6 +47,9 @@ pub struct Predict {
     /// What is written beside the predictions.
     #[serde(default)]
     pub details: Details,
+    /// The model by a reference that does not move, if the rows are watched by the job's `monitor`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watched: Option<String>,
 }
 
 impl Predict {
@@ -105,19 +108,55 @@ pub struct Existing {
     pub job: Job,
     /// The model.
     pub model: ModelId,
+    /// The job is one look at its rows, by its `monitor`.
+    #[serde(default)]
+    pub monitors: bool,
 }
 
 impl Existing {
     /// The job with a model's tables, prepare and columns where it has none of its own.
     pub fn new(job: &Job, reference: &str, record: &Record) -> Self {
         let model = ModelId::of(reference, record);
-        Self { job: with_model(job, &record.remembered_job()), model }
+        let (monitors, mut job) = (job.monitor.is_some() && job.predict.is_none(), with_model(job, &record.remembered_job()));
+        if monitors && job.evaluate == Evaluate::default() {
+            let Evaluate { metrics, own, .. } = record.job.evaluate.clone();
+            job.evaluate = Evaluate { metrics, own, ..Evaluate::default() };
+        }
+        Self { job, model, monitors }
     }
 
     /// Whether the model is measured: the job asks for it, or for nothing else.
     pub fn evaluates(&self) -> bool {
         let (asked, writes) = (self.job.evaluate != Evaluate::default(), self.job.write != Write::default());
-        asked || (self.job.predict.is_none() && !writes)
+        !self.monitors && (asked || (self.job.predict.is_none() && !writes))
+    }
+
+    /// The job over those of the watched rows that have a label, if some may: one of their own, or one that a table of late
+    /// labels has for their key. A key with labels that differ has none. `prepared`: the columns of the watched rows.
+    pub fn labelled(&self, prepared: &[&str]) -> Result<Option<Job>, JobError> {
+        let (Some(monitor), Some(target)) = (&self.job.monitor, &self.job.columns.target) else { return Ok(None) };
+        let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+        let mut job = Job { checks: Vec::new(), evaluate: monitor.with_labels(self.job.evaluate.clone()), ..self.job.clone() };
+        let whole = job.tables.last().map(|table| format!("SELECT * FROM {}", quoted(&table.name)));
+        job.tables.push(Table::view(PREPARED, job.prepare.take().or(whole).unwrap_or_default()));
+        let (label, key) = (quoted(target), job.columns.key.iter().map(|name| quoted(name)).collect::<Vec<_>>());
+        job.prepare = Some(match &monitor.labels {
+            None if prepared.contains(&target.as_str()) => format!("SELECT * FROM {PREPARED} WHERE {label} IS NOT NULL"),
+            None => return Ok(None),
+            Some(_) if key.is_empty() => {
+                return Err(JobError::at("monitor.labels", "labels are joined by key, and the model has none")
+                    .hint("name it: `columns: {key: …}`"));
+            }
+            Some(labels) => {
+                let own: Vec<String> =
+                    prepared.iter().filter(|name| *name != target).map(|name| format!("p.{}", quoted(name))).collect();
+                let same: Vec<String> = key.iter().map(|name| format!("p.{name} = l.{name}")).collect();
+                let (own, same, key, labels) = (own.join(", "), same.join(" AND "), key.join(", "), quoted(labels));
+                let known = format!("SELECT {key}, min({label}) AS _least, max({label}) AS _most FROM {labels} GROUP BY {key}");
+                format!("SELECT {own}, l._most AS {label} FROM {PREPARED} p JOIN ({known}) l ON {same} WHERE l._least = l._most")
+            }
+        });
+        Ok(Some(job))
     }
 }
 
@@ -191,6 +230,10 @@ fn with_model(job: &Job, model: &Job) -> Job {
         tables: [fresh, tables, views].concat(),
         prepare: job.prepare.clone().or_else(|| model.prepare.clone()),
         columns: roles(&job.columns, &model.columns),
+        monitor: match (job.monitor.clone(), model.monitor.clone()) {
+            (Some(own), Some(model)) => Some(Box::new(own.over(*model))),
+            (own, model) => own.or(model),
+        },
         shard_rows: job.shard_rows.or(model.shard_rows),
         split: None,
         features: Vec::new(),
@@ -224,6 +267,7 @@ const PREPARED: &str = "prepared";
 pub fn of_section(job: &Job, section: &PredictSection, model: ModelId) -> Result<Predict, JobError> {
     Ok(Predict {
         job: scored(job, section)?,
+        watched: job.monitor.as_ref().map(|_| model.pinned()),
         model: model.sha256,
         artifact: model.artifact,
         reference: model.reference,

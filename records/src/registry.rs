@@ -4,7 +4,9 @@
 //! A job publishes once, through any failure: before it writes a version it notes under its own id which
 //! one that will be, and whoever goes on with the job looks there first.
 
-use std::collections::BTreeMap;
+mod aliases;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,12 +19,13 @@ use sheaf_job::reading::Rules;
 use sheaf_learn::trees::importance::Importance;
 
 use crate::canonical::hash_bytes;
-use crate::documents::join;
+use crate::documents::Documents;
 use crate::exit::Exit;
 use crate::fault::Fault;
 use crate::foreign::Origin;
 use crate::order::ModelId;
-use crate::retry;
+use crate::shelf::Shelf;
+pub use aliases::{Change, Reason, before};
 
 /// How a model came to be, and where it is.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -78,6 +81,28 @@ pub struct Record {
 }
 
 impl Record {
+    /// A reference that always leads to it: `NAME@VERSION`, or its job.
+    pub fn pinned(&self) -> String {
+        ModelId::of(&self.job_id, self).pinned()
+    }
+
+    /// Whether nobody could tell it at work from another: the same hash, rows read, prepared and watched alike, and its exports.
+    fn stands_for(&self, other: &Record) -> bool {
+        let at_work = |record: &Record| {
+            let Job { mut params, mut tables, prepare, columns, monitor, .. } = record.remembered_job();
+            // The only table is always replaced; one of several may stay where it is.
+            if tables.iter().filter(|table| table.sql.is_none()).count() == 1 {
+                tables.iter_mut().for_each(|table| table.path.clear());
+            }
+            let texts: Vec<&String> = prepare.iter().chain(tables.iter().flat_map(|table| &table.sql)).collect();
+            params.retain(|name, _| name != "now" && texts.iter().any(|sql| sql.contains(&format!("${name}"))));
+            (params, tables, prepare, columns, monitor)
+        };
+        self.sha256 == other.sha256
+            && other.exports.keys().all(|format| self.exports.contains_key(format))
+            && at_work(self) == at_work(other)
+    }
+
     /// The job, its tables with what training found: files that take their places are read as theirs were.
     pub fn remembered_job(&self) -> Job {
         reading::remembered(self.job.clone(), &self.tables)
@@ -125,6 +150,15 @@ impl RegistryError {
     }
 }
 
+impl From<RegistryError> for Fault {
+    fn from(error: RegistryError) -> Self {
+        match error {
+            RegistryError::Store(fault) => fault,
+            other => sheaf_job::JobError::at("model", other.to_string()).into(),
+        }
+    }
+}
+
 impl From<DataError> for RegistryError {
     fn from(error: DataError) -> Self {
         Self::Store(error.into())
@@ -141,41 +175,68 @@ struct Claim {
 /// The registry of one store; cheap to clone.
 #[derive(Clone)]
 pub struct Registry {
-    stores: Stores,
-    base: String,
+    shelf: Shelf,
 }
 
 impl Registry {
     /// The registry below `base`.
     pub fn new(stores: Stores, base: impl Into<String>) -> Self {
-        Self { stores, base: base.into() }
+        Self { shelf: Shelf { stores, base: base.into() } }
+    }
+
+    /// The documents of its store.
+    pub fn documents(&self) -> Documents {
+        Documents::new(self.shelf.stores.clone(), &self.shelf.base)
+    }
+
+    /// The files of its store.
+    pub fn shelf(&self) -> &Shelf {
+        &self.shelf
     }
 
     /// Publishes under the next free version; gives the record as written. Two publishers never get the
     /// same version, since a record is only written if absent, and a job that publishes again, as after a
-    /// crash, gets what it has published already.
+    /// crash, gets what it has published already. A model that is there keeps its version, and is the latest again.
     pub async fn publish(&self, name: &str, record: Record) -> Result<Record, RegistryError> {
-        let claim_location = join(&self.base, &format!("jobs/{}/published.json", record.job_id));
-        let earlier: Option<Claim> = self.read(&claim_location).await?;
+        let claim_file = format!("jobs/{}/published.json", record.job_id);
+        let earlier: Option<Claim> = self.shelf.read(&claim_file).await?;
         let mut version = match earlier.filter(|claim| claim.name == name) {
             Some(claim) => claim.version,
-            None => self.versions(name).await?.last().copied().unwrap_or(0) + 1,
+            None => {
+                let versions = self.versions(name).await?;
+                let last = versions.last().copied().unwrap_or(0);
+                if let Some(same) = self.same(name, &versions, &record).await {
+                    self.shelf.write(&latest_file(name, last), &same.version).await?;
+                    return Ok(same);
+                }
+                last + 1
+            }
         };
         loop {
-            let claim = Claim { name: name.to_owned(), version };
-            self.write(&claim_location, &claim).await?;
+            self.shelf.write(&claim_file, &Claim { name: name.to_owned(), version }).await?;
             let record = Record { name: Some(name.to_owned()), version: Some(version), ..record.clone() };
-            let (location, bytes) = (self.version_location(name, version), to_bytes(&record)?);
-            if retry::store(|| self.stores.put_if_absent(&location, bytes.clone())).await? {
+            if self.shelf.create(&version_file(name, version), &record).await? {
                 return Ok(record);
             }
             // Ours, if a crash or a store that answered late lies between; else another job's.
-            let there: Option<Record> = self.read(&location).await?;
-            if let Some(there) = there.filter(|there| there.job_id == record.job_id) {
+            let there: Option<Record> = self.shelf.read(&version_file(name, version)).await?;
+            if let Some(there) = there.filter(|there| there.job_id == record.job_id || there.stands_for(&record)) {
                 return Ok(there);
             }
             version += 1;
         }
+    }
+
+    /// The newest of some versions that is this model.
+    async fn same(&self, name: &str, versions: &[u32], record: &Record) -> Option<Record> {
+        for version in versions.iter().rev() {
+            match self.shelf.read::<Record>(&version_file(name, *version)).await {
+                Ok(Some(there)) if there.stands_for(record) => return Some(there),
+                Ok(_) => {}
+                Err(error) => tracing::warn!(name, version, %error, "a version that cannot be read is not compared"),
+            }
+        }
+        None
     }
 
     /// Writes a model in a format of others beside the versions of `name`, before there is a record that points to it.
@@ -184,66 +245,25 @@ impl Registry {
         let sha256 = hash_bytes(&bytes);
         let file = format!("models/{name}/{}.{format}", &sha256[..16]);
         let export = Export { file, bytes: bytes.len() as u64, sha256 };
-        let location = join(&self.base, &export.file);
-        retry::store(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+        self.shelf.write_bytes(&export.file, bytes).await?;
         Ok(export)
     }
 
     /// Keeps a model with its job: readable as `JOB`.
     pub async fn keep(&self, record: &Record) -> Result<(), RegistryError> {
-        let location = join(&self.base, &format!("jobs/{}/model.json", record.job_id));
-        self.write(&location, record).await
-    }
-
-    /// Points an alias to a version. Whoever does so at the same time, in whatever process, loses nothing: each change is a
-    /// numbered document that is only written if absent, over the one before.
-    pub async fn set_alias(&self, name: &str, alias: &str, version: u32) -> Result<(), RegistryError> {
-        loop {
-            let (number, mut aliases) = self.last_aliases(name).await?;
-            if aliases.get(alias) == Some(&version) {
-                return Ok(());
-            }
-            aliases.insert(alias.to_owned(), version);
-            let location = self.aliases_location(name, number + 1);
-            let bytes = to_bytes(&aliases)?;
-            if retry::store(|| self.stores.put_if_absent(&location, bytes.clone())).await? {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Aliases of a model.
-    pub async fn aliases(&self, name: &str) -> Result<BTreeMap<String, u32>, RegistryError> {
-        Ok(self.last_aliases(name).await?.1)
-    }
-
-    /// The last document with aliases, and its number: 0 is the one that was overwritten by each change, as the first release did.
-    async fn last_aliases(&self, name: &str) -> Result<(u32, BTreeMap<String, u32>), RegistryError> {
-        let folder = join(&self.base, &format!("models/{name}"));
-        let files = retry::store(|| self.stores.list(&folder)).await?;
-        let number = |path: &String| path.rsplit('/').next()?.strip_prefix("aliases-")?.strip_suffix(".json")?.parse().ok();
-        let last = files.iter().filter_map(number).max().unwrap_or(0);
-        Ok((last, self.read(&self.aliases_location(name, last)).await?.unwrap_or_default()))
+        Ok(self.shelf.write(&format!("jobs/{}/model.json", record.job_id), record).await?)
     }
 
     /// Versions of a model, ascending.
     pub async fn versions(&self, name: &str) -> Result<Vec<u32>, RegistryError> {
-        let folder = join(&self.base, &format!("models/{name}"));
-        let files = retry::store(|| self.stores.list(&folder)).await?;
-        let number = |path: &String| path.rsplit('/').next()?.strip_suffix(".json")?.parse().ok();
-        let mut versions: Vec<u32> = files.iter().filter_map(number).collect();
-        versions.sort_unstable();
-        Ok(versions)
+        Ok(self.shelf.numbered(&format!("models/{name}"), "").await?)
     }
 
     /// Names of all models.
     pub async fn names(&self) -> Result<Vec<String>, RegistryError> {
-        let files = self.stores.list(&join(&self.base, "models")).await?;
-        let name = |path: &String| path.rsplit('/').nth(1).map(str::to_owned);
-        let mut names: Vec<String> = files.iter().filter_map(name).collect();
-        names.sort_unstable();
-        names.dedup();
-        Ok(names)
+        let files = self.shelf.list("models").await?;
+        let names: BTreeSet<&str> = files.iter().filter_map(|file| Some(file.name.split_once('/')?.0)).collect();
+        Ok(names.into_iter().map(str::to_owned).collect())
     }
 
     /// Every version of every model, by name, then version.
@@ -251,7 +271,7 @@ impl Registry {
         let mut all = Vec::new();
         for name in self.names().await? {
             for version in self.versions(&name).await? {
-                all.extend(self.read(&self.version_location(&name, version)).await?);
+                all.extend(self.shelf.read(&version_file(&name, version)).await?);
             }
         }
         Ok(all)
@@ -259,6 +279,19 @@ impl Registry {
 
     /// The record of `name@version`, `name@alias`, `name@latest`, `name` (latest) or a job id.
     pub async fn resolve(&self, reference: &str) -> Result<Record, RegistryError> {
+        let Some(version) = self.version_of(reference).await? else { return self.of_job(reference).await };
+        let name = name_of(reference);
+        if let Some(record) = self.shelf.read(&version_file(name, version)).await? {
+            return Ok(record);
+        }
+        Err(RegistryError::NotFound(format!(
+            "model `{name}` has no version {version}; it has {}",
+            spans(&self.versions(name).await?)
+        )))
+    }
+
+    /// The version that a reference means now; `None` where no model has its name.
+    pub async fn version_of(&self, reference: &str) -> Result<Option<u32>, RegistryError> {
         let (name, wanted) = reference.split_once('@').unwrap_or((reference, "latest"));
         if name.is_empty() || wanted.is_empty() || !reference.chars().all(|c| c.is_ascii_alphanumeric() || "@._-".contains(c)) {
             return Err(RegistryError::Usage(format!(
@@ -266,53 +299,40 @@ impl Registry {
             )));
         }
         let versions = self.versions(name).await?;
-        let Some(last) = versions.last().copied() else { return self.of_job(reference).await };
+        let Some(last) = versions.last().copied() else { return Ok(None) };
         let version = match wanted.parse::<u32>() {
             Ok(version) => version,
-            Err(_) if wanted == "latest" => last,
+            Err(_) if wanted == "latest" => self.shelf.read(&latest_file(name, last)).await?.unwrap_or(last),
             Err(_) => *self.aliases(name).await?.get(wanted).ok_or_else(|| {
                 RegistryError::NotFound(format!("model `{name}` has no alias `{wanted}`; its versions are {}", spans(&versions)))
             })?,
         };
-        let record = self.read(&self.version_location(name, version)).await?;
-        record.ok_or_else(|| {
-            RegistryError::NotFound(format!("model `{name}` has no version {version}; it has {}", spans(&versions)))
-        })
+        Ok(Some(version))
     }
 
     async fn of_job(&self, reference: &str) -> Result<Record, RegistryError> {
-        if let Some(record) = self.read(&join(&self.base, &format!("jobs/{reference}/model.json"))).await? {
+        if let Some(record) = self.shelf.read(&format!("jobs/{reference}/model.json")).await? {
             return Ok(record);
         }
         let names = self.names().await?;
         let known =
             if names.is_empty() { "the registry is empty".to_owned() } else { format!("known models: {}", names.join(", ")) };
-        Err(RegistryError::NotFound(format!("model `{reference}` not found in {}; {known}", self.base)))
+        Err(RegistryError::NotFound(format!("model `{reference}` not found in {}; {known}", self.shelf.base)))
     }
+}
 
-    async fn read<T: serde::de::DeserializeOwned>(&self, location: &str) -> Result<Option<T>, RegistryError> {
-        let bytes = match retry::store(|| self.stores.get(location)).await {
-            Ok(bytes) => bytes,
-            Err(DataError::NotFound { .. }) => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
-        let value = serde_json::from_slice(&bytes).map_err(|e| Fault::internal(format!("read {location}: {e}")))?;
-        Ok(Some(value))
-    }
+/// What stands before the `@` of a reference.
+pub fn name_of(reference: &str) -> &str {
+    reference.split_once('@').map_or(reference, |(name, _)| name)
+}
 
-    async fn write<T: Serialize>(&self, location: &str, value: &T) -> Result<(), RegistryError> {
-        let bytes = to_bytes(value)?;
-        Ok(retry::store(|| self.stores.put_atomic(location, bytes.clone())).await?)
-    }
+pub(crate) fn version_file(name: &str, version: u32) -> String {
+    format!("models/{name}/{version:06}.json")
+}
 
-    fn version_location(&self, name: &str, version: u32) -> String {
-        join(&self.base, &format!("models/{name}/{version:06}.json"))
-    }
-
-    fn aliases_location(&self, name: &str, number: u32) -> String {
-        let file = if number == 0 { "aliases.json".to_owned() } else { format!("aliases-{number:06}.json") };
-        join(&self.base, &format!("models/{name}/{file}"))
-    }
+/// Names the version that was published again while `last` was the highest.
+fn latest_file(name: &str, last: u32) -> String {
+    format!("models/{name}/latest-{last:06}.json")
 }
 
 fn spans(versions: &[u32]) -> String {
@@ -321,10 +341,6 @@ fn spans(versions: &[u32]) -> String {
         [only] => format!("version {only}"),
         [] => "no version".to_owned(),
     }
-}
-
-fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, Fault> {
-    serde_json::to_vec_pretty(value).map(Bytes::from).map_err(|e| Fault::internal(format!("write record: {e}")))
 }
 
 #[cfg(test)]
@@ -342,7 +358,7 @@ mod tests {
 
     fn record(job: &str) -> Record {
         let text = json!({
-            "name": null, "version": null, "sha256": "s", "artifact": "a", "job_id": job, "created": "now",
+            "name": null, "version": null, "sha256": job, "artifact": "a", "job_id": job, "created": "now",
             "job": {"version": 1, "name": "m", "tables": []}, "data_fingerprint": "d", "numeric_version": 1,
             "code_version": "0", "result": {}, "intercept": null, "coefficients": null,
         });
@@ -358,6 +374,36 @@ mod tests {
         assert_eq!(registry.publish("m", record("a")).await.unwrap().version, Some(1));
         assert_eq!(registry.publish("m", record("c")).await.unwrap().version, Some(3));
         assert_eq!(registry.versions("m").await.unwrap(), [1, 2, 3]);
+    }
+
+    #[tokio::test]
+    async fn one_model_has_one_version_and_is_the_latest_when_it_comes_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let registry = registry(folder.path());
+        for (job, hash, version) in [("1", "a", 1), ("2", "b", 2), ("3", "a", 1), ("4", "b", 2), ("5", "a", 1), ("6", "c", 3)] {
+            let published = registry.publish("m", Record { sha256: hash.into(), ..record(job) }).await.unwrap();
+            assert_eq!(published.version, Some(version));
+            assert_eq!(registry.resolve("m@latest").await.unwrap().sha256, hash);
+        }
+        let mut otherwise = record("a");
+        otherwise.job.prepare = Some("SELECT * FROM t WHERE x > 0".into());
+        assert_eq!(registry.publish("m", otherwise).await.unwrap().version, Some(4));
+    }
+
+    #[tokio::test]
+    async fn a_job_takes_an_alias_once_and_only_from_the_one_it_has_beaten() {
+        let folder = tempfile::tempdir().unwrap();
+        let registry = registry(folder.path());
+        let job = |id: &str, instead_of| Reason { job: Some(id.into()), instead_of: Some(instead_of), ..Reason::default() };
+        assert!(registry.set_alias("m", "p", 1, &job("a", None)).await.unwrap());
+        assert!(registry.set_alias("m", "p", 2, &job("b", Some(1))).await.unwrap());
+        assert!(!registry.set_alias("m", "p", 3, &job("c", Some(1))).await.unwrap());
+        assert_eq!(before(&registry.history("m").await.unwrap(), "p"), [1]);
+        registry.set_alias("m", "p", 1, &Reason { rollback: true, ..Reason::default() }).await.unwrap();
+        // As after a crash.
+        assert!(registry.set_alias("m", "p", 2, &job("b", Some(1))).await.unwrap());
+        assert_eq!(registry.aliases("m").await.unwrap()["p"], 1);
+        assert!(before(&registry.history("m").await.unwrap(), "p").is_empty());
     }
 
     #[tokio::test]
@@ -381,9 +427,10 @@ mod tests {
         std::fs::create_dir_all(folder.path().join("models/m")).unwrap();
         std::fs::write(folder.path().join("models/m/aliases.json"), r#"{"old": 1}"#).unwrap();
         let names: Vec<String> = (0..20).map(|i| format!("a{i}")).collect();
-        let set = names.iter().enumerate().map(|(i, name)| if i % 2 == 0 { &one } else { &two }.set_alias("m", name, 7));
+        let reason = Reason::default();
+        let set = names.iter().enumerate().map(|(i, name)| if i % 2 == 0 { &one } else { &two }.set_alias("m", name, 7, &reason));
         futures::future::try_join_all(set).await.unwrap();
-        one.set_alias("m", "old", 2).await.unwrap();
+        one.set_alias("m", "old", 2, &reason).await.unwrap();
         let aliases = two.aliases("m").await.unwrap();
         assert_eq!(aliases.len(), 21);
         assert_eq!((aliases["a3"], aliases["old"]), (7, 2));
@@ -395,7 +442,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let registry = registry(folder.path());
         let claim = Claim { name: "m".into(), version: 1 };
-        registry.write(&join(&registry.base, "jobs/a/published.json"), &claim).await.unwrap();
+        registry.shelf.write("jobs/a/published.json", &claim).await.unwrap();
         // Another job was faster.
         assert_eq!(registry.publish("m", record("b")).await.unwrap().version, Some(1));
         assert_eq!(registry.publish("m", record("a")).await.unwrap().version, Some(2));

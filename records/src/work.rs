@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::rows::Rows;
 use sheaf_dataflow::view::View;
+use sheaf_learn::algorithm::Merge as _;
+use sheaf_learn::drift::Tally;
 use sheaf_learn::program::{ProgramSpec, decode, encode};
 
 use crate::fault::Fault;
@@ -41,8 +43,8 @@ pub enum Work {
         rows: Rows,
         /// First shard of each chunk and, last, the number of shards.
         chunks: Vec<u32>,
-        /// Folder for the files, one per chunk.
-        to: String,
+        /// Folder for the files, one per chunk; absent: rows are only watched.
+        to: Option<String>,
     },
 }
 
@@ -68,6 +70,8 @@ pub struct TaskOutput {
     pub task: u32,
     /// JSON.
     pub output: String,
+    /// What was counted of watched rows. Merged, the first task has that of all.
+    pub tally: Option<Tally>,
 }
 
 /// Outputs of tasks as a partial.
@@ -83,6 +87,10 @@ pub fn decode_outputs(bytes: &[u8]) -> Result<Vec<TaskOutput>, Fault> {
 /// Merges outputs of neighbouring tasks.
 pub fn merge_outputs(left: &[u8], right: &[u8]) -> Result<Vec<u8>, Fault> {
     let mut all = decode_outputs(left)?;
-    all.extend(decode_outputs(right)?);
+    let mut more = decode_outputs(right)?;
+    if let (Some(left), Some(right)) = (all.first_mut(), more.first_mut()) {
+        left.tally.merge(right.tally.take());
+    }
+    all.extend(more);
     Ok(encode_outputs(&all))
 }

@@ -33,6 +33,7 @@ fn numbers(batch: &RecordBatch, column: usize) -> Vec<f64> {
 
 fn scored(imported: &Imported, rows: &RecordBatch) -> RecordBatch {
     let scorer = Scorer {
+        watch: None,
         expected: Vec::new(),
         pipeline: imported.artifact.pipeline.clone(),
         model: imported.artifact.model.clone(),

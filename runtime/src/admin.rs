@@ -103,8 +103,13 @@ impl Site {
 }
 
 async fn metrics(State(site): State<Site>, headers: HeaderMap) -> Response {
-    match site.bounded(site.pages.metrics()).await {
-        Ok(text) if wants_classic(&headers) => ([(header::CONTENT_TYPE, CLASSIC_TYPE)], classic(&text)).into_response(),
+    metrics_page(site.bounded(site.pages.metrics()).await, &headers)
+}
+
+/// Metrics in the format that a scraper asks for.
+pub fn metrics_page(text: Result<String, String>, headers: &HeaderMap) -> Response {
+    match text {
+        Ok(text) if wants_classic(headers) => ([(header::CONTENT_TYPE, CLASSIC_TYPE)], classic(&text)).into_response(),
         Ok(text) => ([(header::CONTENT_TYPE, METRICS_TYPE)], text).into_response(),
         Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, &why),
     }
@@ -164,7 +169,8 @@ async fn only_this_machine(request: Request, next: Next) -> Response {
     }
 }
 
-fn names_this_machine(headers: &HeaderMap) -> bool {
+/// Whether a request asks by a loopback address, or as localhost.
+pub fn names_this_machine(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else { return false };
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,

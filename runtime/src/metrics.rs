@@ -1,6 +1,8 @@
 //! Metrics as Prometheus reads them: names `sheaf_*`, base units, and labels only from closed lists, so
 //! that the number of series is bounded. `docs/metrics.md` lists every one.
 
+mod named;
+
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
@@ -12,6 +14,8 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
+
+pub use named::{Figures, Named};
 
 /// Kernel ticks per second in `/proc/self/stat`: 100 on every Linux that Sheaf is built for.
 const TICKS_PER_SECOND: f64 = 100.0;

@@ -61,7 +61,7 @@ impl Secret {
     }
 
     /// Whether a header's bytes carry this secret. The time it takes does not tell where they differ.
-    pub(crate) fn matches(&self, header: &[u8]) -> bool {
+    pub fn matches(&self, header: &[u8]) -> bool {
         header.strip_prefix(b"Bearer ").is_some_and(|given| same(given, self.0.as_bytes()))
     }
 }

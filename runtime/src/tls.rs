@@ -18,7 +18,7 @@ mod pinned;
 mod reload;
 mod verifier;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::Resumption;
@@ -195,4 +195,14 @@ fn server_config(files: &TlsFiles, role: Role) -> Result<ServerConfig, TlsError>
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(config)
+}
+
+fn https_config(certificate: &Path, key_file: &Path) -> Result<ServerConfig, TlsError> {
+    let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13])?;
+    builder.with_no_client_auth().with_single_cert(read_certificates(certificate)?, key(key_file)?).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            TlsError::KeyMismatch { certificate: certificate.to_owned(), key: key_file.to_owned() }
+        }
+        other => other.into(),
+    })
 }

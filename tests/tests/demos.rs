@@ -37,7 +37,7 @@ fn same_on_one_and_three(name: &str, rows: &str) -> Value {
     assert!(!predictions.is_empty(), "{one:#}");
     let three = demo(&sheaf, name, rows, &shapes[1]);
     assert_eq!(one["model"]["version"], 1);
-    assert_eq!(three["model"]["version"], 2);
+    assert_eq!(three["model"]["version"], 1);
     assert_eq!(one["model"]["sha256"], three["model"]["sha256"]);
     assert_eq!(one["metrics"], three["metrics"]);
     assert!(predictions == scored(&sheaf, name), "one and three workers write different predictions");

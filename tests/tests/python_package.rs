@@ -29,6 +29,16 @@ fn the_page_word_for_word() {
 }
 
 #[test]
+fn served_to_the_clients_of_others() {
+    passes("test_serving");
+}
+
+#[test]
+fn drift_beside_scipy() {
+    passes("test_monitoring");
+}
+
+#[test]
 fn runs_in_mlflow() {
     passes("test_mlflow");
 }

@@ -98,9 +98,9 @@ fn the_demo_runs_from_data_to_predictions() {
         .succeeded()
         .json();
     assert_eq!(scored["rows"]["scored"], 40_000);
-    // A second time in the same folder: the data is made again, and the model gets the next version with the same hash.
+    // A second time in the same folder: the data is made again, and the model keeps its version.
     let again =
         sheaf.run(&["demo", "card-fraud", "--rows", "40000", "-o", "json", "--quiet", "--workers", "3"]).succeeded().json();
-    assert_eq!(again["model"]["version"], 2);
+    assert_eq!(again["model"]["version"], 1);
     assert_eq!(again["model"]["sha256"], result["model"]["sha256"]);
 }

@@ -12,7 +12,9 @@ const ROOMS: &[(&str, u32)] = &[
     ("dataflow", 2),
     ("query", 3),
     ("records", 3),
+    ("score", 4),
     ("runtime", 4),
+    ("serve", 5),
     ("coordinator", 5),
     ("worker", 5),
     ("client", 6),
@@ -75,6 +77,16 @@ fn arrows_point_one_way() {
                 .lines()
                 .any(|line| line.starts_with(&format!("sheaf-{other}.")) || line.starts_with(&format!("sheaf-{other} ")));
             assert!(!uses || other_rank < rank, "{room} must not use {other}");
+        }
+    }
+}
+
+#[test]
+fn the_scorer_links_no_server() {
+    for room in ["score", "records", "dataflow"] {
+        let manifest = std::fs::read_to_string(root().join(room).join("Cargo.toml")).unwrap();
+        for server in ["sheaf-query", "sheaf-proto", "ballista", "tonic"] {
+            assert!(!manifest.contains(server), "{room} must not use {server}");
         }
     }
 }

@@ -66,11 +66,11 @@ fn training_goes_on_as_if_it_had_never_stopped() {
     }
     let said_again = fit("both", &format!("{FEATURES}\n{more}"), "2");
     assert_eq!(said_again.sha256(), whole.sha256());
-    let shown = sheaf.run(&["models", "show", "both@2", "--store", "store", "-o", "json"]).succeeded().json();
+    let shown = sheaf.run(&["models", "show", "both@1", "--store", "store", "-o", "json"]).succeeded().json();
     let earlier = &shown["warm_start"];
     assert_eq!((earlier["name"].as_str(), earlier["version"].as_u64()), (Some("half"), Some(1)));
     assert_eq!(earlier["sha256"].as_str(), Some(half.sha256().as_str()));
-    let card = sheaf.run(&["models", "show", "both@2", "--store", "store"]).succeeded();
+    let card = sheaf.run(&["models", "show", "both@1", "--store", "store"]).succeeded();
     assert!(card.stdout.contains("goes on from") && card.stdout.contains("half@1"), "{}", card.stdout);
 }
 
@@ -90,7 +90,7 @@ fn a_model_goes_on_with_other_rows_and_scores_them() {
         (shown["warm_start"]["reference"].as_str(), shown["warm_start"]["version"].as_u64()),
         (Some("old@latest"), Some(1))
     );
-    let third = train(5, ", warm_start: new@2");
+    let third = train(5, ", warm_start: new@1");
     let result = run(&sheaf, &job("third", "data/", "target: label", &third), &["--workers", "1"]).succeeded().json();
     assert_eq!(result["training"]["loss"].as_array().map(Vec::len), Some(6), "{result}");
 }

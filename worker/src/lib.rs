@@ -3,7 +3,6 @@
 
 pub mod agent;
 pub mod cache;
-pub mod chunk;
 mod fetch;
 mod leaves;
 pub mod life;

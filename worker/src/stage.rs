@@ -19,11 +19,11 @@ use sheaf_proto::PIECE_BYTES;
 use sheaf_records::fault::Fault;
 use sheaf_records::work::{TaskOutput, Work, encode_outputs, merge_outputs};
 use sheaf_runtime::memory::Grant;
+use sheaf_score::chunk::{Made, Place, ROW_GROUP_BYTES, watch_chunk, write_chunk};
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cache::ShardCache;
-use crate::chunk::{Place, ROW_GROUP_BYTES, write_chunk};
 use crate::metrics::Metrics;
 use crate::parts::take_apart;
 use crate::steps::{Encoder, Steps, Told};
@@ -99,7 +99,7 @@ enum Kind {
     Steps(Arc<Steps>),
     Count(Reader),
     Materialise { dataset: Box<Dataset>, area: String },
-    Write { reader: Reader, rows: CompiledRows, chunks: Vec<u32>, to: Place },
+    Write { reader: Reader, rows: CompiledRows, chunks: Vec<u32>, to: Option<Place> },
 }
 
 /// A shard or task and what it gives.
@@ -122,7 +122,7 @@ impl StageRunner {
             Work::Write { dataset, rows, chunks, to } => {
                 let (leaves, now_ns) = (chunks.len().saturating_sub(1) as u32, dataset.now_ns.unwrap_or_default());
                 // Where this process may not write, an order does not help.
-                let to = Place::open(&bench.stores, &to)?;
+                let to = to.map(|to| Place::open(&bench.stores, &to)).transpose()?;
                 let reader = Reader::open(Arc::new(dataset), bench.stores.clone(), rows.inputs()).await?;
                 let rows = rows.compile(reader.schema(), &bench.stores.session(now_ns))?;
                 (leaves, Kind::Write { reader, rows, chunks, to })
@@ -252,9 +252,9 @@ impl StageRunner {
         };
         running.extend(waiting.by_ref().take(self.bench.threads).map(start));
         while let Some((task, result)) = running.next().await {
-            let (output, rows) = result.map_err(|fault| ShardFault { shard: task, fault })?;
+            let (output, (rows, tally)) = result.map_err(|fault| ShardFault { shard: task, fault })?;
             answer.rows += rows;
-            leaves.push((task, Some(encode_outputs(&[TaskOutput { task, output }]))));
+            leaves.push((task, Some(encode_outputs(&[TaskOutput { task, output, tally }]))));
             running.extend(waiting.next().map(start));
         }
         answer.read_ns = nanos(began);
@@ -266,25 +266,28 @@ impl StageRunner {
     }
 
     /// Runs one task: gives its output as JSON and the rows it went through.
-    async fn task(&self, task: u32) -> Result<(String, u64), Fault> {
+    async fn task(&self, task: u32) -> Result<(String, Made), Fault> {
         match &self.kind {
             Kind::Steps(_) => Err(Fault::internal("a stage of steps has no tasks")),
             Kind::Count(reader) => {
                 let rows = reader.count(task).await?;
-                Ok((rows.to_string(), rows))
+                Ok((rows.to_string(), (rows, None)))
             }
             Kind::Materialise { dataset, area } => {
                 let written = materialise(dataset, &self.bench.stores, area).await?;
                 let rows = written.rows();
-                Ok((serde_json::to_string(&written).map_err(Fault::internal)?, rows))
+                Ok((serde_json::to_string(&written).map_err(Fault::internal)?, (rows, None)))
             }
             Kind::Write { reader, rows, chunks, to } => {
                 let shards = chunks[task as usize]..chunks[task as usize + 1];
                 let made = ROW_GROUP_BYTES.saturating_add(rows.bytes_at_once());
                 let bytes = reader.working_bytes(shards.clone()).await?.saturating_add(made as u64);
                 let _grant = self.bench.cache.budget().work(bytes).await;
-                let rows = write_chunk(reader, rows, shards, to, task).await?;
-                Ok((rows.to_string(), rows))
+                let made = match to {
+                    Some(to) => write_chunk(reader, rows, shards, to, task).await?,
+                    None => watch_chunk(reader, rows, shards).await?,
+                };
+                Ok((made.0.to_string(), made))
             }
         }
     }

@@ -109,6 +109,15 @@ pub struct CoordinatorArgs {
     /// Folder of the authority with its key, see `sheaf pki init`: workers with a join token get certificates here
     #[arg(long, value_name = "DIR", requires = "tls_ca")]
     pub pki: Option<PathBuf>,
+    /// Time between two looks for new files of triggers, and for observations of models
+    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
+    pub poll_every: Duration,
+    /// Where alerts go.
+    #[command(flatten)]
+    pub alerts: super::AlertArgs,
+    /// What the store keeps.
+    #[command(flatten, next_help_heading = "With one of these the store is cleaned every hour")]
+    pub keep: super::KeepArgs,
 }
 
 /// `sheaf worker`.

@@ -40,6 +40,47 @@ pub enum ModelsCommand {
         after_help = "The limits of the job hold for it, too. `sheaf models show` lists the trials.\n\nExample:\n  sheaf models publish card-fraud@3 --trial 7 --alias small"
     )]
     Publish(PublishArgs),
+    /// Points an alias to a version; servers follow by themselves
+    #[command(after_help = "Example:\n  sheaf models promote card-fraud@3 production --why \"passed the review\"")]
+    Promote(AliasArgs),
+    /// Points an alias back to a version that had it; with a name alone to the one before
+    #[command(
+        after_help = "Examples:\n  sheaf models rollback card-fraud --why \"too many blocked cards\"\n  sheaf models rollback card-fraud@3 production"
+    )]
+    Rollback(AliasArgs),
+    /// Shows which version had an alias when, by whom and why
+    #[command(after_help = "Examples:\n  sheaf models history card-fraud\n  sheaf models history card-fraud@production")]
+    History(ShowArgs),
+    /// Writes a model's card as one HTML page: what it reads, how good it is, where it comes from, how it does at work
+    #[command(after_help = "Example:\n  sheaf models card card-fraud@production --out card.html")]
+    Card(CardArgs),
+}
+
+/// `sheaf models promote` and `rollback`.
+#[derive(Debug, Args)]
+pub struct AliasArgs {
+    /// The version.
+    #[command(flatten)]
+    pub of: ShowArgs,
+    /// The alias
+    #[arg(default_value = "production")]
+    pub alias: String,
+    /// The reason, for the history
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    pub why: String,
+}
+
+/// `sheaf models card`.
+#[derive(Debug, Args)]
+pub struct CardArgs {
+    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id
+    pub model: String,
+    /// File to write; one that is there is replaced
+    #[arg(long, value_name = "FILE")]
+    pub out: PathBuf,
+    /// The store.
+    #[command(flatten)]
+    pub store: StoreArgs,
 }
 
 /// `sheaf models reproduce`.

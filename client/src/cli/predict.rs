@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use sheaf_job::{Details, Explain, Format, MOST_CONTRIBUTIONS, Mode};
 
-use super::{LocalArgs, pair};
+use super::{LocalArgs, Switch, pair};
 
 /// `sheaf predict`.
 #[derive(Debug, Args)]
@@ -46,6 +46,10 @@ pub struct PredictArgs {
     /// `delta` makes a Delta table where there is none yet
     #[arg(long, value_parser = format, value_name = "FORMAT")]
     pub format: Option<Format>,
+    /// Whether the rows are compared with those of training on the way; a broken limit is exit code 8, and the predictions
+    /// are written all the same [default: on for a model whose job has `monitor`, but through a pipe]
+    #[arg(long, value_enum, hide_possible_values = true, value_name = "on|off")]
+    pub monitor: Option<Switch>,
     /// Worker processes; without it the scoring runs in this process
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub workers: Option<u32>,

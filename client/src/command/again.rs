@@ -92,6 +92,7 @@ pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArg
     let record = models::registry(&args.embedded.local.store)?.resolve(&args.model).await?;
     let mut job = training_of(&record, &args.model)?;
     only(&mut job, &record, trial)?;
+    job.evaluate.contest = None;
     let before = job.publish.take().unwrap_or_default();
     job.publish = Some(Publish { model: name.or(before.model), alias, export: before.export });
     let ended = run(job, &args).await?;

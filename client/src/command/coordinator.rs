@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use sheaf_coordinator::duty::DutyOptions;
 use sheaf_coordinator::{Coordinator, CoordinatorOptions};
 use sheaf_dataflow::stores::StoreOptions;
 use sheaf_records::exit::Exit;
@@ -47,6 +48,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<Exit, Failure> {
         namespace_limits: args.namespace_limit.iter().cloned().collect(),
         admin: args.admin,
         checkpoint_every: args.checkpoint_every,
+        duty: DutyOptions { poll_every: args.poll_every, alerts: args.alerts.webhook()?, retention: args.keep.retention() },
     };
     // From here on a signal ends it in good order.
     let mut shutdown = Shutdown::listen().map_err(|e| Failure::new(Exit::Failed, format!("listen for signals: {e}")))?;
@@ -77,7 +79,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<Exit, Failure> {
     }
 }
 
-fn write_address(file: Option<&Path>, address: Option<SocketAddr>) -> Result<(), Failure> {
+pub(super) fn write_address(file: Option<&Path>, address: Option<SocketAddr>) -> Result<(), Failure> {
     let (Some(file), Some(address)) = (file, address) else { return Ok(()) };
     write_private(file, format!("{address}\n").as_bytes())
         .map_err(|e| Failure::new(Exit::Failed, format!("write the address file {}: {e}", file.display())))

@@ -1,7 +1,9 @@
 //! Commands: a file each. Each gives an exit code or a failure; only this file prints failures.
 
 mod again;
+mod aliases;
 mod answer;
+mod clean;
 mod cluster;
 mod compare;
 mod context;
@@ -13,6 +15,7 @@ mod init;
 mod jobs;
 mod look;
 mod models;
+mod monitor;
 mod piped;
 pub mod pki;
 mod plan;
@@ -21,12 +24,14 @@ mod profile;
 mod reference;
 mod run;
 mod scored;
+mod serve;
 mod setup;
 mod shell;
 mod sql;
 mod start;
 mod submit;
 mod top;
+mod triggers;
 mod worker;
 
 use std::time::Duration;
@@ -34,9 +39,10 @@ use std::time::Duration;
 use sheaf_records::exit::Exit;
 use sheaf_runtime::telemetry;
 
-use crate::cli::{Cli, ClusterCommand, Command, DataCommand, JobsCommand, ModelsCommand, SchemaCommand};
+use crate::cli::{Cli, ClusterCommand, Command, DataCommand, Format, JobsCommand, ModelsCommand, SchemaCommand, StoreCommand};
 use crate::embedded::STORES_VARIABLE;
 use crate::failure::Failure;
+use crate::render::Look;
 
 /// Runs a command to its exit code.
 pub fn dispatch(cli: Cli) -> Exit {
@@ -57,7 +63,7 @@ fn log_level(command: &Command) -> &'static str {
     match command {
         Command::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error",
         // Consensus tells of every vote.
-        Command::Worker(_) | Command::Coordinator(_) => "info,openraft=warn",
+        Command::Worker(_) | Command::Coordinator(_) | Command::Serve(_) => "info,openraft=warn",
         _ => "off",
     }
 }
@@ -103,12 +109,24 @@ fn execute(command: Command) -> Result<Exit, Failure> {
         Command::Models(ModelsCommand::Compare(args)) => wait(compare::compare(args)),
         Command::Models(ModelsCommand::Reproduce(args)) => wait(again::reproduce(args)),
         Command::Models(ModelsCommand::Publish(args)) => wait(again::publish(args)),
+        Command::Models(ModelsCommand::Promote(args)) => wait(aliases::promote(args)),
+        Command::Models(ModelsCommand::Rollback(args)) => wait(aliases::rollback(args)),
+        Command::Models(ModelsCommand::History(args)) => wait(aliases::history(args)),
+        Command::Models(ModelsCommand::Card(args)) => wait(models::card(args)),
+        Command::Serve(args) => serve::serve(*args),
+        Command::Monitor(args) => wait(monitor::monitor(*args)),
+        Command::Triggers(command) => wait(triggers::triggers(command)),
+        Command::Store(StoreCommand::Clean(args)) => wait(clean::clean(args)),
         Command::Demo(args) => wait(demo::demo(args)),
     }
 }
 
 fn wait<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    wait_on(2, future)
+}
+
+fn wait_on<T>(threads: usize, future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let runtime = runtime.map_err(|e| Failure::new(Exit::Failed, format!("start the runtime: {e}")))?;
     let result = runtime.block_on(future);
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
@@ -125,6 +143,18 @@ async fn within<T>(
     match tokio::time::timeout(timeout, future).await {
         Ok(result) => result,
         Err(_) => Err(Failure::new(Exit::Timeout, format!("{:.1} s are over; {goes_on}", timeout.as_secs_f64()))),
+    }
+}
+
+/// Prints a value as JSON, or as what is made of it for people.
+fn show(
+    output: Format,
+    value: &serde_json::Value,
+    text: impl FnOnce(&serde_json::Value, &Look) -> String,
+) -> Result<Exit, Failure> {
+    match output {
+        Format::Json => print_json(value),
+        Format::Table => print(&text(value, &Look::stdout())),
     }
 }
 

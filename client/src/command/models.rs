@@ -10,11 +10,13 @@ use sheaf_records::artifact::Artifact;
 use sheaf_records::documents::Documents;
 use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
-use sheaf_records::registry::{Record, Registry};
+use sheaf_records::observation::History;
+use sheaf_records::profile::TrainingProfile;
+use sheaf_records::registry::{Record, Registry, name_of};
 use sheaf_records::{onnx, portable};
 
 use super::{print, print_json, setup};
-use crate::cli::{ExportArgs, Format, ListArgs, ShowArgs, StoreArgs};
+use crate::cli::{CardArgs, ExportArgs, Format, ListArgs, ShowArgs, StoreArgs};
 use crate::failure::Failure;
 use crate::render::{Look, model_card, models_table};
 
@@ -44,17 +46,46 @@ pub async fn list(args: ListArgs) -> Result<Exit, Failure> {
 
 /// Shows one model.
 pub async fn show(args: ShowArgs) -> Result<Exit, Failure> {
-    let store = setup::store(&args.store)?;
-    let stores = setup::stores(setup::store_options(&store, &[])?)?;
-    let record = Registry::new(stores.clone(), &store).resolve(&args.model).await?;
-    let mut manifest = manifest(&record)?;
+    let registry = registry(&args.store)?;
+    super::show(args.output, &described(&registry, &registry.resolve(&args.model).await?).await?, model_card)
+}
+
+/// Writes its card.
+pub async fn card(args: CardArgs) -> Result<Exit, Failure> {
+    let registry = registry(&args.store)?;
+    let record = registry.resolve(&args.model).await?;
+    let (mut manifest, model) = (described(&registry, &record).await?, record.pinned());
+    manifest["inputs"] = json!(Artifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline.inputs);
+    let seen = History::of(registry.shelf(), name_of(&model)).newest(super::monitor::DRAWN).await?;
+    manifest["observations"] = seen.iter().filter(|seen| seen.model == model).map(|seen| json!(seen)).collect();
+    write_whole(&args.out, crate::report::card(&model, &manifest).as_bytes())
+        .map_err(|e| Failure::new(Exit::Failed, format!("write {}: {e}; name another file in `--out`", args.out.display())))?;
+    print(&format!("wrote the card of {model} to {}", args.out.display()))
+}
+
+/// The manifest with what stands beside the record: profile, aliases, their changes, and the models that it comes from.
+async fn described(registry: &Registry, record: &Record) -> Result<Value, Failure> {
+    let mut manifest = manifest(record)?;
     if let Some(document) = &record.training_profile {
-        manifest["profile"] = Documents::new(stores, &store).get(document).await?;
+        let mut profile: TrainingProfile = registry.documents().get(document).await?;
+        profile.columns.iter_mut().chain(&mut profile.predictions).for_each(|column| column.spread = None);
+        manifest["profile"] = json!(profile);
     }
-    match args.output {
-        Format::Json => print_json(&manifest),
-        Format::Table => print(&model_card(&manifest, &Look::stdout())),
+    let mut parents: Vec<Value> =
+        record.warm_start.iter().map(|parent| json!({"model": parent.pinned(), "how": "continues"})).collect();
+    if let (Some(name), Some(version)) = (&record.name, record.version) {
+        manifest["aliases"] =
+            registry.aliases(name).await?.into_iter().filter(|(_, own)| *own == version).map(|(alias, _)| alias).collect();
+        let mut changes = registry.history(name).await?;
+        changes.retain(|change| change.version == version || change.before == Some(version));
+        let taken = changes.iter().filter(|change| change.version == version && !change.reason.rollback);
+        parents.extend(taken.filter_map(|change| {
+            Some(json!({"model": format!("{name}@{}", change.before?), "how": "replaces", "alias": change.alias}))
+        }));
+        manifest["history"] = json!(changes);
     }
+    manifest["parents"] = parents.into();
+    Ok(manifest)
 }
 
 /// Writes a model as a file of another format: whole, or not at all.

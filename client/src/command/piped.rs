@@ -2,6 +2,7 @@
 //! another, in the same order. Nothing is stored.
 
 use std::io::{BufReader, IsTerminal as _, Read};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
@@ -10,6 +11,7 @@ use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::score::{Passing, Scorer};
 use sheaf_dataflow::stores::Stores;
 use sheaf_job::Job;
+use sheaf_learn::drift::Tally;
 use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
 
@@ -44,13 +46,14 @@ pub fn is_piped(args: &PredictArgs) -> Result<bool, Failure> {
 }
 
 /// Scores what comes: the rows of a table of the job, or prepared ones where there is none. `wait` waits for a plan.
+/// Gives what was counted, if the scorer watches.
 pub fn score(
     scorer: &Scorer,
     job: Option<&Job>,
     stores: &Stores,
     threads: usize,
     wait: &tokio::runtime::Handle,
-) -> Result<Exit, Failure> {
+) -> Result<Option<Tally>, Failure> {
     let input = std::io::stdin();
     if input.is_terminal() {
         return Err(Failure::usage("rows are taken as an Arrow stream from a pipe; for files give their path"));
@@ -62,7 +65,8 @@ pub fn score(
         None => Passing::prepared(scorer, &schema, &session),
         Some(job) => wait.block_on(Passing::of_table(scorer, job, &schema, &session, now_ns)),
     };
-    let passing = passing.map_err(refused)?;
+    let tally = scorer.watch.as_ref().map(|watch| Arc::new(Mutex::new(watch.tally())));
+    let passing = passing.map_err(refused)?.counting(tally.clone());
     let mut answer = Answer::new(RowFormat::Arrow, None)?;
     answer.start(&passing.schema())?;
     let began = std::time::Instant::now();
@@ -79,7 +83,7 @@ pub fn score(
         }
     }
     answer.finish(&Outcome { rows, more: false, seconds: began.elapsed().as_secs_f64() })?;
-    Ok(Exit::Done)
+    Ok(tally.map(|tally| tally.lock().unwrap_or_else(PoisonError::into_inner).clone()))
 }
 
 /// The next rows, in at least as many pieces as there are threads if there are so many rows.

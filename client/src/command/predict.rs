@@ -4,25 +4,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::json;
-use sheaf_coordinator::driver::{chunks, predict_rows};
+use sheaf_coordinator::driver::chunks;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::Reader;
-use sheaf_dataflow::rows::Rows;
 use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::stores::{Stores, is_remote};
 use sheaf_job::Details;
+use sheaf_learn::algorithm::Merge as _;
+use sheaf_learn::drift::Tally;
+use sheaf_learn::tree::{Block, Merger};
 use sheaf_records::artifact::Artifact;
-use sheaf_records::documents::Documents;
 use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
 use sheaf_records::order::{Order, Predict, pin_now};
 use sheaf_records::registry::{Record, Registry};
-use sheaf_worker::chunk::{Place, file_name, write_chunk};
+use sheaf_score::chunk::{Place, file_name, write_chunk};
+use sheaf_score::watcher::{self, Watcher};
 
 use super::run::{Done, execute, finish};
 use super::scored::{Given, prepared};
 use super::{piped, print, print_json, setup};
-use crate::cli::{Format, PredictArgs};
+use crate::cli::{Format, PredictArgs, Switch};
 use crate::failure::Failure;
 use crate::render::{Look, Progress, job_result};
 use crate::watch::interrupted;
@@ -49,6 +51,7 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
         keep: args.keep.clone(),
         writer: None,
         details,
+        watched: args.monitor.map_or(record.job.monitor.is_some() && !is_piped, Switch::is_on).then(|| record.pinned()),
     };
     if is_piped {
         return pass(&args, &order, &store).await;
@@ -62,11 +65,14 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
         let mut options = options;
         options.local_roots.push(scratch.path().to_owned());
         let stores = setup::stores(options)?;
-        let documents = Documents::new(stores.clone(), &store);
+        let registry = Registry::new(stores.clone(), &store);
         return tokio::select! {
-            result = local(&order, &documents, &stores, scratch.path(), &progress) => show(&args, &result?),
-            () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted; nothing was written")),
-        };
+                    result = local(&order, &registry, &stores, scratch.path(), &progress) => {
+        let (result, broken) = result?;
+        show(&args, &result).and(kept(broken))
+        }
+                    () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted; nothing was written")),
+                };
     };
     let options = setup::embedded(&args.local.cluster, workers, store, options);
     match execute(options, &Order::Predict(order), None, &progress).await? {
@@ -84,10 +90,11 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
 /// Scores rows that pass through this process.
 async fn pass(args: &PredictArgs, order: &Predict, store: &str) -> Result<Exit, Failure> {
     let stores = setup::stores(setup::store_options(store, &[])?)?;
-    let artifact = Artifact::load(&Documents::new(stores.clone(), store), &order.artifact, &order.model).await?;
-    let Rows::Scores(scorer) = predict_rows(artifact, order) else {
-        return Err(Failure::new(Exit::Failed, "the rows of a prediction are no scores"));
-    };
+    let registry = Registry::new(stores.clone(), store);
+    let artifact = Artifact::load(&registry.documents(), &order.artifact, &order.model).await?;
+    let watcher = Watcher::of_order(&registry, order, &artifact).await?;
+    let mut scorer = sheaf_score::scorer(artifact, order);
+    scorer.watch = watcher.as_ref().map(|watcher| Arc::clone(&watcher.watch));
     let threads = args.local.cluster.threads.map(|threads| threads as usize);
     let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let job = args.input.is_none().then(|| {
@@ -98,7 +105,26 @@ async fn pass(args: &PredictArgs, order: &Predict, store: &str) -> Result<Exit, 
     let wait = tokio::runtime::Handle::current();
     // Reading and writing wait for other processes.
     let scored = tokio::task::spawn_blocking(move || piped::score(&scorer, job.as_ref(), &stores, threads, &wait));
-    scored.await.map_err(|e| Failure::new(Exit::Failed, format!("score the rows: {e}")))?
+    let tally = scored.await.map_err(|e| Failure::new(Exit::Failed, format!("score the rows: {e}")))??;
+    kept(observe(&registry, watcher, tally, &mut json!({})).await?)
+}
+
+/// Keeps what was counted, and adds it to a result; gives what is broken.
+async fn observe(
+    registry: &Registry,
+    watcher: Option<Watcher>,
+    tally: Option<Tally>,
+    result: &mut serde_json::Value,
+) -> Result<Option<String>, Fault> {
+    let seen = watcher
+        .zip(tally)
+        .map(|(watcher, tally)| watcher.observe(&tally, &ulid::Ulid::new().to_string(), "predict", setup::now_ns()));
+    watcher::tell(registry, seen, result).await
+}
+
+/// Whether the limits were kept, as an exit.
+fn kept(broken: Option<String>) -> Result<Exit, Failure> {
+    broken.map_or(Ok(Exit::Done), |broken| Err(Failure::new(Exit::Limit, broken)))
 }
 
 fn show(args: &PredictArgs, result: &serde_json::Value) -> Result<Exit, Failure> {
@@ -134,13 +160,14 @@ fn written_root(to: &str) -> Result<Option<PathBuf>, Failure> {
 /// Scores in this process: the same planning, reading and scoring functions as a worker's.
 async fn local(
     order: &Predict,
-    documents: &Documents,
+    registry: &Registry,
     stores: &Stores,
     scratch: &Path,
     progress: &Progress,
-) -> Result<serde_json::Value, Failure> {
+) -> Result<(serde_json::Value, Option<String>), Failure> {
     let began = std::time::Instant::now();
-    let artifact = Artifact::load(documents, &order.artifact, &order.model).await?;
+    let artifact = Artifact::load(&registry.documents(), &order.artifact, &order.model).await?;
+    let watcher = Watcher::of_order(registry, order, &artifact).await?;
     let now_ns = setup::now_ns();
     let mut job = order.job.clone();
     pin_now(&mut job, now_ns);
@@ -149,18 +176,25 @@ async fn local(
     let target = order.target(token);
     target.check(stores).await?;
     let dataset = prepared(&planned, stores, scratch).await?;
-    let scored = predict_rows(artifact, order);
+    let scored = sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema);
     let reader = Reader::open(Arc::new(dataset.clone()), stores.clone(), scored.inputs()).await?;
     let compiled = scored.compile(reader.schema(), &stores.session(planned.now_ns)).map_err(Fault::from)?;
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
     let mut output = target.open(stores).await?;
     let fits = output.check_rows(compiled.schema()).await;
+    let chunks = chunks(dataset.boundaries(), dataset.shards());
+    // Along the same tree as on a cluster.
+    let mut tallies = Merger::new(chunks.len() as u32 - 1);
     let write = async || -> Result<Vec<(String, u64)>, Fault> {
         fits?;
         let place = Place::open(stores, &output.staging())?;
-        let (mut files, chunks) = (Vec::new(), chunks(dataset.boundaries(), dataset.shards()));
+        let mut files = Vec::new();
         for (index, pair) in chunks.windows(2).enumerate() {
-            let written = write_chunk(&reader, &compiled, pair[0]..pair[1], &place, index as u32).await?;
+            let (written, counted) = write_chunk(&reader, &compiled, pair[0]..pair[1], &place, index as u32).await?;
+            tallies.insert(Block { level: 0, index: index as u32 }, counted, &mut |mut left: Tally, right| {
+                left.merge(right);
+                Ok::<_, Fault>(left)
+            })?;
             phase.advance(written);
             files.push((file_name(index as u32), written));
         }
@@ -176,7 +210,7 @@ async fn local(
     phase.finish();
     let rows: u64 = files.iter().map(|(_, rows)| rows).sum();
     let path = output.commit(files).await?;
-    Ok(json!({
+    let mut result = json!({
         "job": null,
         "name": order.job.name,
         "state": "succeeded",
@@ -186,5 +220,7 @@ async fn local(
         "rows": {"scored": rows},
         "outputs": [path],
         "warnings": planned.warnings,
-    }))
+    });
+    let broken = observe(registry, watcher, tallies.total().flatten(), &mut result).await?;
+    Ok((result, broken))
 }

@@ -1,6 +1,7 @@
 //! What several commands need: the job file read and checked, the store made absolute, the roots that
 //! may be read.
 
+use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -26,6 +27,8 @@ pub struct Loaded {
     pub file: JobFile,
     /// The folder it lies in.
     pub folder: PathBuf,
+    /// The environment variables that it has read.
+    pub env: BTreeMap<String, String>,
 }
 
 /// Reads a job file; everything wrong with it is shown at once.
@@ -37,11 +40,12 @@ pub fn load(args: &FileArgs) -> Result<Loaded, Failure> {
     })?;
     let folder = folder_of(&args.file)?;
     let source = Source::from_bytes(name.clone(), &bytes).map_err(|d| Failure::usage(format!("{name}: {}", d.message)))?;
+    let (read, env) = std::sync::mpsc::channel();
     let overrides = Overrides {
         set: args.set.clone(),
         tables: absolute_tables(&args.table)?,
         now_ns: now_ns(),
-        env: Box::new(|name| std::env::var(name).ok()),
+        env: Box::new(move |name| std::env::var(name).ok().inspect(|value| drop(read.send((name.to_owned(), value.clone()))))),
         base: folder.clone(),
     };
     match file::read(&source, &overrides) {
@@ -49,7 +53,7 @@ pub fn load(args: &FileArgs) -> Result<Loaded, Failure> {
             for note in &file.notes {
                 eprintln!("note: {name}:{}:{}: {}", note.line, note.column, note.message);
             }
-            Ok(Loaded { source, file, folder })
+            Ok(Loaded { source, file, folder, env: env.try_iter().collect() })
         }
         Err(diagnostics) => Err(shown(&source, &diagnostics)),
     }

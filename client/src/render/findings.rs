@@ -23,9 +23,20 @@ pub struct Sheet {
 
 impl Sheet {
     /// A column of names, and columns of numbers.
-    fn new<'a>(title: String, first: &str, others: impl IntoIterator<Item = &'a str>, rows: Vec<Vec<String>>) -> Self {
+    pub(super) fn new<'a>(title: String, first: &str, others: impl IntoIterator<Item = &'a str>, rows: Vec<Vec<String>>) -> Self {
         let others = others.into_iter().map(|name| (name.to_owned(), Align::Right));
         Self { title, heads: std::iter::once((first.to_owned(), Align::Left)).chain(others).collect(), rows }
+    }
+
+    /// Columns as they are said.
+    pub(super) fn of(title: &str, heads: &[(&str, Align)], rows: Vec<Vec<String>>) -> Self {
+        Self { title: title.to_owned(), heads: heads.iter().map(|(name, align)| ((*name).to_owned(), *align)).collect(), rows }
+    }
+
+    /// As a listing: every row and no title, or what is said where there are `none`.
+    pub fn whole(&self, look: &Look, none: &str) -> String {
+        let heads: Vec<(&str, Align)> = self.heads.iter().map(|(name, align)| (name.as_str(), *align)).collect();
+        if self.rows.is_empty() { none.to_owned() } else { tables::table(look, &heads, &self.rows) }
     }
 
     /// For a terminal: the first rows; columns of numbers that have no room go on in a table below.

@@ -1,6 +1,7 @@
 //! What people see: progress on stderr, results on stdout. Everything but [`progress`] is a pure
 //! function from values to text.
 
+pub mod at_work;
 mod checks;
 mod classes;
 pub mod compared;
@@ -16,6 +17,7 @@ pub mod report;
 pub mod rows;
 pub mod tables;
 pub mod timing;
+pub mod triggers;
 mod value;
 
 use std::io::IsTerminal;

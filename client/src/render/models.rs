@@ -19,6 +19,8 @@ pub fn models_table(models: &[Value], look: &Look) -> String {
     let (wide, narrow) = (look.width >= 110, look.width < 80);
     let mut columns = vec![("model", Align::Left), ("version", Align::Right), ("aliases", Align::Left)];
     columns.extend((!narrow).then_some(("algorithm", Align::Left)));
+    let is_measured = look.width >= 60 && models.iter().any(|model| main_metric(model).is_some());
+    columns.extend(is_measured.then_some(("metric", Align::Left)));
     columns.push(("created", Align::Whole));
     columns.extend(wide.then_some(("sha256", Align::Whole)));
     let cell = |model: &Value, key: &str| model.get(key).map_or_else(|| "-".to_owned(), shown);
@@ -27,11 +29,21 @@ pub fn models_table(models: &[Value], look: &Look) -> String {
         let aliases: Vec<String> = list(model, "aliases").iter().map(shown).collect();
         let mut cells = vec![cell(model, "name"), cell(model, "version"), aliases.join(", ")];
         cells.extend((!narrow).then(|| cell(model, "algorithm")));
+        cells.extend(is_measured.then(|| main_metric(model).unwrap_or_default()));
         cells.push(start(cell(model, "created"), if wide { 20 } else { 10 }));
         cells.extend(wide.then(|| start(cell(model, "sha256"), 12)));
         cells
     };
     tables::table(look, &columns, &models.iter().map(row).collect::<Vec<_>>())
+}
+
+/// The first metric that its job names, else the first usual one, over the rows that say most of new ones.
+fn main_metric(model: &Value) -> Option<String> {
+    let segment = ["test", "validation", "train"].into_iter().find(|segment| model["metrics"].get(segment).is_some())?;
+    let train = serde_json::from_value(model["job"]["train"].clone()).ok();
+    let usual = train.map(|train| sheaf_learn::metrics::usual(sheaf_coordinator::validate::task_of(&train))).unwrap_or_default();
+    let mut names = list(&model["job"]["evaluate"], "metrics").iter().filter_map(Value::as_str).chain(usual);
+    names.find_map(|name| Some(format!("{segment} {name} {}", format::number(number(&model["metrics"][segment], name)?))))
 }
 
 /// The card of `sheaf models show`: `name`, `version`, `aliases`, `algorithm`, `parameters`, `created`,
@@ -216,11 +228,23 @@ fn continued(earlier: &Value) -> Option<(String, String)> {
 
 /// How the model came to be.
 fn lineage(manifest: &Value, look: &Look) -> Option<String> {
-    let mut facts = named(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
+    let mut facts = origin(manifest);
     for (_, value) in facts.iter_mut().filter(|(name, _)| name == "artifact" || name == "data fingerprint") {
         *value = report::fitting_hash(value, look.width.saturating_sub(24));
     }
+    (!facts.is_empty()).then(|| format!("{}\n{}", look.bold("lineage"), tables::facts(&facts, look)))
+}
+
+/// How a model came to be: job, data, parents.
+pub fn origin(manifest: &Value) -> Vec<(String, String)> {
+    let mut facts = named(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
     facts.extend(manifest.get("warm_start").and_then(continued));
+    facts.extend(
+        list(manifest, "parents").iter().filter_map(|parent| {
+            Some(("replaces".to_owned(), format!("{} as {}", text(parent, "model")?, text(parent, "alias")?)))
+        }),
+    );
+    facts.extend(named(&manifest["result"], &["trigger"]));
     if let Some(job) = manifest.get("job") {
         facts.extend(named(job, &["seed", "split"]));
         let tables = list(job, "tables").iter();
@@ -229,7 +253,7 @@ fn lineage(manifest: &Value, look: &Look) -> Option<String> {
         facts.push(("features".to_owned(), steps.collect::<Vec<_>>().join(", ")));
     }
     facts.retain(|(_, value)| !value.is_empty());
-    (!facts.is_empty()).then(|| format!("{}\n{}", look.bold("lineage"), tables::facts(&facts, look)))
+    facts
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ pub fn job_result(result: &Value, look: &Look) -> String {
         classes::measures(result, look),
         classes::confusion(result, look),
         findings::closer(result, look),
+        super::at_work::seen(result, look),
         limits(result, look),
         checks::checks(result, look),
         training(result, look),
@@ -237,6 +238,7 @@ fn model(result: &Value, look: &Look) -> Option<String> {
             facts.push(("kept".to_owned(), format!("under its job {job}, not in the registry")));
         }
     }
+    facts.extend(text(&result["promotion"], "text").map(|said| ("alias".to_owned(), said.to_owned())));
     if let Some(sha256) = text(model, "sha256") {
         facts.push(("sha256".to_owned(), fitting_hash(sha256, look.width.saturating_sub(13))));
     }
@@ -252,6 +254,9 @@ fn next(result: &Value, look: &Look) -> Option<String> {
     let failed = text(result, "state") == Some("failed");
     let broken = list(result, "limits").iter().any(|l| l.get("passed").and_then(Value::as_bool) == Some(false));
     let lines: Vec<String> = match reference(result) {
+        _ if result.get("monitor").is_some() => {
+            vec![format!("sheaf monitor {} --history{}", shown(&result["monitor"]["model"]), elsewhere(result))]
+        }
         Some(model) => {
             let store = elsewhere(result);
             vec![

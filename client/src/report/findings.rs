@@ -11,7 +11,7 @@ use crate::render::findings::{self, Sheet};
 const MOST_BARS: usize = 25;
 const MOST_CLASSES: usize = 3;
 
-fn sheets(sheets: impl IntoIterator<Item = Sheet>) -> Option<String> {
+pub fn sheets(sheets: impl IntoIterator<Item = Sheet>) -> Option<String> {
     let one = |sheet: Sheet| {
         let heads: Vec<(&str, bool)> = sheet.heads.iter().map(|(name, align)| (name.as_str(), *align == Align::Right)).collect();
         let rows: Vec<Vec<String>> = sheet.rows.iter().map(|row| row.iter().map(plain).collect()).collect();

@@ -1,6 +1,8 @@
 //! A job's result as one page: what came of it, how good the model is and why, and where time went. It loads nothing from
 //! elsewhere, and prints.
 
+mod at_work;
+mod card;
 mod charts;
 mod findings;
 mod quality;
@@ -8,6 +10,7 @@ mod quality;
 use serde_json::Value;
 
 use crate::render::format;
+pub use card::card;
 use charts::{Axes, Line, bars, lines, number, plain};
 
 /// Columns of a table with more say so.
@@ -18,6 +21,7 @@ pub fn page(result: &Value) -> String {
     let name = text(result, "name").unwrap_or("job");
     let sections = [
         head(result),
+        section("At work", at_work::seen(&result["monitor"], &result["observations"])),
         measures(result),
         section("Checks of the data", checks(result)),
         section("The search", findings::search(result)),
@@ -33,6 +37,10 @@ pub fn page(result: &Value) -> String {
         section("What deserves a look", warnings(result)),
         section("How it came to be", origin(result)),
     ];
+    document(name, sections)
+}
+
+fn document(name: &str, sections: impl IntoIterator<Item = Option<String>>) -> String {
     let body: String = sections.into_iter().flatten().collect();
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\n\
@@ -94,12 +102,12 @@ fn table(heads: &[(&str, bool)], rows: &[Vec<String>]) -> Option<String> {
 }
 
 fn head(result: &Value) -> Option<String> {
-    let state = text(result, "state").unwrap_or("unknown");
+    let name = plain(text(result, "name").unwrap_or("job"));
+    let Some(state) = text(result, "state") else { return Some(format!("<header><h1>{name}</h1></header>\n")) };
     let class = if state == "succeeded" { "good" } else { "bad" };
     let rows = result["rows"]["prepared"].as_u64().map_or(String::new(), |rows| format!(" · {} rows", format::count(rows)));
     let seconds: f64 = list(result, "phases").iter().filter_map(|phase| phase["seconds"].as_f64()).sum();
     let error = text(result, "error").map_or(String::new(), |error| format!("<p class=\"bad\">{}</p>", plain(error)));
-    let name = plain(text(result, "name").unwrap_or("job"));
     Some(format!(
         "<header><h1>{name}</h1><p><span class=\"{class}\">{}</span><span class=\"quiet\">{rows} · {}</span></p>{error}</header>\n",
         plain(state),
@@ -209,6 +217,8 @@ fn origin(result: &Value) -> Option<String> {
     let facts = [
         ("job", text(result, "job").map(str::to_owned)),
         ("model", published),
+        ("promotion", text(&result["promotion"], "text").map(str::to_owned)),
+        ("trigger", text(result, "trigger").map(str::to_owned)),
         ("hash of the model", text(model, "sha256").map(str::to_owned)),
         ("hash of the data", text(result, "data").map(str::to_owned)),
         (

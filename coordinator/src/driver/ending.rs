@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use sheaf_cluster::Event;
-use sheaf_cluster::durable::{Entry, FailKind, Outcome};
+use sheaf_cluster::durable::{Entry, FailKind, JobRecord, JobState, Outcome};
 use sheaf_cluster::id::JobId;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::documents::join;
 use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::needs::{NEEDS, RUNNING};
 use sheaf_records::retry;
 use tracing::{error, info, warn};
 
@@ -50,6 +51,22 @@ async fn clean(context: &Context, job: &JobId) {
             warn!(%job, area, %error, "what the job wrote on its way is left behind");
         }
     }
+    if let Err(error) = release(context, job).await {
+        warn!(%job, %error, "the store takes the job for a running one until the coordinator starts again");
+    }
+}
+
+/// Tells cleaners all that is still needed of a job whose end is in the log.
+async fn release(context: &Context, job: &JobId) -> Result<(), Fault> {
+    let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await?;
+    let Some(JobRecord { spec, state: JobState::Ended(outcome), .. }) = record else { return Ok(()) };
+    let result = match outcome {
+        Outcome::Succeeded { result } => Some(result),
+        Outcome::Failed { result, .. } => result,
+        Outcome::Cancelled => None,
+    };
+    context.needs(job, [spec].into_iter().chain(result).collect(), true).await?;
+    context.registry.shelf().remove(&format!("jobs/{job}/{RUNNING}")).await
 }
 
 /// Removes what jobs left that an earlier leader ended without coming so far.
@@ -59,10 +76,14 @@ pub async fn sweep(context: Context, ended: BTreeSet<JobId>) {
         Ok(objects) => objects,
         Err(error) => return warn!(jobs, error = %Fault::from(error), "what ended jobs may have left is not looked for"),
     };
+    // Older programs did not say what a job needs.
+    let told: BTreeSet<&str> = objects.iter().filter_map(|object| object.strip_suffix(NEEDS)?.rsplit('/').nth(1)).collect();
     let left = |object: &String| {
         let mut parts = object.rsplit_once("/jobs/")?.1.split('/');
         let (job, kind) = (JobId(parts.next()?.to_owned()), parts.next()?);
-        (matches!(kind, "prepared" | "exchange" | "checkpoints") && ended.contains(&job)).then_some(job)
+        ((matches!(kind, "prepared" | "exchange" | "checkpoints" | RUNNING) || !told.contains(job.0.as_str()))
+            && ended.contains(&job))
+        .then_some(job)
     };
     let jobs: BTreeSet<JobId> = objects.iter().filter_map(left).collect();
     for job in jobs {

@@ -10,7 +10,7 @@ use sheaf_records::order::Existing;
 
 use super::measuring::Rows;
 use super::run::{self, Report};
-use super::{Driver, Finish, checks, limits, phases, predict, stages};
+use super::{Driver, Finish, checks, limits, monitor, phases, predict, stages};
 
 /// Takes the job through its phases.
 pub async fn run(driver: &mut Driver, existing: &Existing) -> Result<Finish, Fault> {
@@ -28,16 +28,19 @@ pub async fn run(driver: &mut Driver, existing: &Existing) -> Result<Finish, Fau
     let artifact = Artifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
     stages::prepared(driver, job, &dataset, &mut report).await?;
     stages::features(driver, job, &artifact.pipeline, &planned, &dataset, &mut report).await?;
+    if existing.monitors {
+        return Box::pin(monitor::run(driver, existing, &artifact, (&planned, &dataset), report)).await;
+    }
     if existing.evaluates() {
         let view = evaluated(job, &artifact, true);
         let rows = Rows::new(job, artifact.model.task(), &planned, &dataset)?;
         run::evaluate(driver, job, &rows, &view, &artifact, &mut report).await?;
     }
-    let broken = limits::judge(job, &mut report);
+    let mut broken = limits::judge(job, &mut report);
     let state = if broken.is_some() { "failed" } else { "succeeded" };
     let mut result = report.result(driver, job, state);
     if let (Some(section), None) = (&job.predict, &broken) {
-        predict::section(driver, job, section, model.clone(), &mut result).await?;
+        broken = predict::section(driver, job, section, model.clone(), &mut result).await?;
     }
     Ok(Finish { result, broken })
 }

@@ -9,12 +9,15 @@ use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::rows::Rows;
 use sheaf_job::{Format, Mode};
+use sheaf_learn::drift::Tally;
 use sheaf_records::fault::Fault;
 use sheaf_records::output;
-use sheaf_records::work::Work;
+use sheaf_records::work::{Work, decode_outputs};
 
 use super::{Driver, phases};
 use crate::crash;
+use crate::event_loop::Ended;
+use crate::host::Product;
 
 /// A folder to be written.
 pub struct Target<'a> {
@@ -39,6 +42,9 @@ pub struct Written {
     pub path: String,
     /// Rows in it.
     pub rows: u64,
+    /// What was counted of them, if they are watched and were written by this leader.
+    #[serde(skip)]
+    pub tally: Option<Tally>,
 }
 
 /// Writes a folder as a phase of its own.
@@ -55,17 +61,16 @@ pub async fn write(driver: &mut Driver, dataset: &Dataset, rows: Rows, target: &
         token: driver.job.0.clone(),
     };
     // An earlier leader may have come as far as the folder, and not to the journal.
-    let (path, rows) = match place.written(&stores).await? {
-        Some(written) => written,
+    let written = match place.written(&stores).await? {
+        Some((path, rows)) => Written { path, rows, tally: None },
         None => run(driver, dataset, rows, &place).await?,
     };
     crash::point("after-output");
-    let written = Written { path, rows };
     driver.finish(&written).await?;
     Ok(written)
 }
 
-async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output::Target) -> Result<(String, u64), Fault> {
+async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output::Target) -> Result<Written, Fault> {
     let mut output = place.open(&driver.context.stores).await?;
     if let Err(fault) = fits(driver, dataset, &rows, &mut output).await {
         output.discard().await;
@@ -74,7 +79,7 @@ async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output:
     let chunks = chunks(dataset.boundaries(), dataset.shards());
     let files: Vec<String> = (0..chunks.len() as u32 - 1).map(file_name).collect();
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
-    let work = Work::Write { dataset: dataset.clone(), rows, chunks, to: output.staging() };
+    let work = Work::Write { dataset: dataset.clone(), rows, chunks, to: Some(output.staging()) };
     let ended = match driver.stage(plan, work, false).await {
         Ok(ended) => ended,
         Err(fault) => {
@@ -87,7 +92,20 @@ async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output:
     if rows != dataset.rows() {
         return Err(Fault::internal(format!("{rows} rows were written, {} were prepared", dataset.rows())));
     }
-    Ok((output.commit(files.into_iter().zip(written).collect()).await?, rows))
+    Ok(Written { path: output.commit(files.into_iter().zip(written).collect()).await?, rows, tally: tally(&ended)? })
+}
+
+/// Scores rows for what is counted of them, and writes nothing.
+pub async fn watch(driver: &mut Driver, dataset: &Dataset, rows: Rows) -> Result<Tally, Fault> {
+    let chunks = chunks(dataset.boundaries(), dataset.shards());
+    let plan = StagePlan::tasks(chunks.len() as u32 - 1);
+    let ended = driver.stage(plan, Work::Write { dataset: dataset.clone(), rows, chunks, to: None }, false).await?;
+    tally(&ended)?.ok_or_else(|| Fault::internal("nothing was counted of watched rows"))
+}
+
+fn tally(ended: &Ended) -> Result<Option<Tally>, Fault> {
+    let Product::Outputs(bytes) = &ended.product else { return Ok(None) };
+    Ok(decode_outputs(bytes)?.into_iter().find_map(|output| output.tally))
 }
 
 /// Whether the rows can stand where they are to go: found out before any of them is made.

@@ -15,9 +15,11 @@ mod journal;
 mod lane;
 mod limits;
 mod measuring;
+mod monitor;
 mod phases;
 mod predict;
 mod profile;
+mod promote;
 mod run;
 mod scrutiny;
 mod split;
@@ -27,7 +29,6 @@ mod tune;
 pub use ending::sweep;
 pub use existing::evaluated;
 pub use folder::chunks;
-pub use predict::rows as predict_rows;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -43,6 +44,7 @@ use sheaf_cluster::id::{JobId, Stage};
 use sheaf_cluster::stage::StagePlan;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::fault::Fault;
+use sheaf_records::needs::{RUNNING, Running};
 use sheaf_records::order::{ModelId, Order};
 use sheaf_records::work::Work;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -115,6 +117,8 @@ enum Part {
     Check(u32),
     /// Rows that are scored when all else has succeeded.
     Prediction,
+    /// Watched rows that have labels.
+    Labels,
 }
 
 /// One job under way.
@@ -128,6 +132,8 @@ struct Driver {
     scored: Option<String>,
     /// The model that training goes on from.
     earlier: Option<ModelId>,
+    /// Why a trigger started it.
+    cause: Option<String>,
     /// What is under way: the job itself, or its predictions.
     part: Part,
     /// What an earlier leader logged.
@@ -167,6 +173,7 @@ impl Driver {
         let record = context.read(move |jobs| jobs.0.jobs.get(&wanted).cloned()).await?;
         let record = record.ok_or_else(|| Fault::internal(format!("job {job} not found in the log")))?;
         let spec: Spec = context.documents.get(&record.spec).await?;
+        context.registry.shelf().create(&format!("jobs/{job}/{RUNNING}"), &Running { durable: context.is_durable }).await?;
         context.propose(Entry::JobStarted { job: job.clone(), now: now() }).await?;
         let mut driver = Driver {
             context,
@@ -175,6 +182,7 @@ impl Driver {
             data: spec.data,
             scored: spec.scored,
             earlier: spec.earlier,
+            cause: spec.cause,
             part: Part::Job,
             journal: Journal::new(record.phases),
             checkpoints: record.checkpoints,
@@ -203,6 +211,7 @@ impl Driver {
             Part::Job => area,
             Part::Check(number) => format!("{area}/checked-{number}"),
             Part::Prediction => format!("{area}/scored"),
+            Part::Labels => format!("{area}/labelled"),
         }
     }
 
@@ -233,6 +242,7 @@ impl Driver {
     async fn enter<T: DeserializeOwned>(&mut self, phase: &str, detail: &str) -> Result<Option<T>, Fault> {
         let phase = match self.part {
             Part::Prediction if phase != "score" => &format!("{phase} predictions"),
+            Part::Labels => &format!("{phase} labels"),
             Part::Check(_) => &format!("{phase} for checks"),
             _ => phase,
         };

@@ -58,7 +58,7 @@ pub fn tell_gaps(driver: &Driver, job: &Job, profile: &ProfileOutput) {
 
 /// The training rows for which a job's model is asked.
 pub fn draw(job: &Job, dataset: &Dataset) -> Draw {
-    Draw { seed: job.seed, rows: dataset.rows() }
+    profile::draw(job, dataset.rows())
 }
 
 /// Writes the profile of a model; gives the hash of its document. Predictions are made here where no measurement of the

@@ -30,7 +30,7 @@ use sheaf_records::registry::{Export, Record};
 use super::folds::{self, Folds};
 use super::measuring::{Rows, Subject};
 use super::scrutiny::{self, Scrutiny};
-use super::{Driver, Finish, account, checks, decide, explain, limits, phases, predict, profile, split, stages, tune};
+use super::{Driver, Finish, account, checks, decide, explain, limits, phases, predict, profile, promote, split, stages, tune};
 use crate::crash;
 use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
@@ -92,7 +92,7 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     if let (Some(section), None) = (&job.predict, &finish.broken) {
         let model = model_of(driver, &artifact, &finish.result).await?;
         let job = reading::remembered(job.clone(), &reading::tables(job, &planned.dataset));
-        predict::section(driver, &job, section, model, &mut finish.result).await?;
+        finish.broken = predict::section(driver, &job, section, model, &mut finish.result).await?;
     }
     Ok(finish)
 }
@@ -191,6 +191,9 @@ impl Report {
         }
         for (key, part) in self.parts.iter().filter(|(_, part)| !part.is_null()) {
             result[key] = part.clone();
+        }
+        if let Some(cause) = &driver.cause {
+            result["trigger"] = json!(cause);
         }
         self.scrutiny.tell(job, &mut result);
         self.folds.iter().for_each(|folds| folds::tell(folds, &mut result));
@@ -382,7 +385,7 @@ async fn publish(
         sha256: report.sha256.clone(),
         artifact: document,
         job_id: driver.job.0.clone(),
-        created: created(driver.now_ns),
+        created: sheaf_records::written_time(driver.now_ns),
         job: job.clone(),
         data_fingerprint: report.data.clone(),
         numeric_version: artifact.numeric_version,
@@ -400,15 +403,18 @@ async fn publish(
     };
     let registry = driver.context.registry.clone();
     registry.keep(&record).await.map_err(Fault::internal)?;
+    if let Some(monitor) = &job.monitor {
+        // What is published can be served.
+        sheaf_score::watcher::Watcher::open(&registry, &record, artifact, Some(monitor)).await?;
+    }
     if let (Some(target), None) = (&job.publish, &broken) {
         let name = target.model.clone().unwrap_or_else(|| job.name.clone());
         let exports = exports(driver, target, &name, artifact).await?;
         let published = registry.publish(&name, Record { exports, ..record }).await.map_err(Fault::internal)?;
         crash::point("after-publish");
         report.model = json!({"name": name, "version": published.version, "sha256": report.sha256});
-        if let (Some(alias), Some(version)) = (&target.alias, published.version) {
-            registry.set_alias(&name, alias, version).await.map_err(Fault::internal)?;
-        }
+        let promotion = promote::aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.scrutiny).await?;
+        report.parts.insert("promotion", promotion);
     }
     driver.finish(&report.result(driver, job, state)).await?;
     Ok(Finish { result: report.result(driver, job, state), broken })
@@ -450,8 +456,4 @@ async fn exports(driver: &Driver, target: &Publish, name: &str, artifact: &Artif
         out.insert(format.name().to_owned(), export);
     }
     Ok(out)
-}
-
-fn created(now_ns: i64) -> String {
-    chrono::DateTime::from_timestamp_nanos(now_ns).to_rfc3339_opts(chrono::SecondsFormat::Secs, true)
 }

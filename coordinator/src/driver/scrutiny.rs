@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sheaf_dataflow::view::{Beside, View};
-use sheaf_job::{Job, JobError};
+use sheaf_job::{Job, JobError, Limit};
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::metrics::assess::{Assessed, Measured, Values};
 use sheaf_learn::metrics::fairness::{Group, Groups, NEEDS};
@@ -36,7 +36,7 @@ pub struct Other {
     pub model: ModelId,
     pub segments: BTreeMap<String, Seen>,
     /// The job's model less this one, where there are intervals.
-    differences: BTreeMap<String, Difference>,
+    pub differences: BTreeMap<String, Difference>,
 }
 
 /// What was found.
@@ -52,11 +52,7 @@ pub struct Scrutiny {
 /// Whether the favourable class of a job is the positive one of these.
 pub fn favours_positive(job: &Job, classes: &[String]) -> Result<bool, JobError> {
     let Some(fairness) = &job.evaluate.fairness else { return Ok(true) };
-    let named = classes.iter().position(|class| *class == fairness.favorable).map(|class| class == 1);
-    named.or(fairness.favorable.parse().ok()).ok_or_else(|| {
-        let error = JobError::at("evaluate.fairness.favorable", format!("there is no class `{}`", fairness.favorable));
-        error.hint(format!("the classes are `{}`", classes.join("` and `")))
-    })
+    sheaf_score::watcher::is_positive("evaluate.fairness.favorable", &fairness.favorable, classes)
 }
 
 /// The last segment that was measured: the one that says most of new rows.
@@ -79,7 +75,14 @@ pub async fn run(
             let mut look = Look { lane: Lane::alone(driver, rows.dataset), job, rows, last };
             let found = look.at_all(subject, metrics).await?;
             driver.book(look.lane.account);
-            for name in job.evaluate.baselines().into_iter().filter(|name| !found.baselines.contains_key(*name)) {
+            for name in job
+                .evaluate
+                .limits
+                .iter()
+                .flat_map(Limit::baselines)
+                .map(|baseline| &baseline.model)
+                .filter(|name| !found.baselines.contains_key(*name))
+            {
                 driver.warn(format!("there is no model {} yet: no limit compares with it", baseline::reference(job, name)));
             }
             driver.finish(&found).await?;

@@ -21,12 +21,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::board::names_question;
-use crate::context::{Context, Estimate, Spec, now, stopping};
+use crate::context::{Context, Spec, now, stopping};
 use crate::event_loop::Input;
 use crate::feed::Feed;
 use crate::joblog;
 
-use self::submit::{Gates, Ticket};
+pub(crate) use self::submit::{Gates, Ticket, submit};
 pub use self::summary::told;
 use self::summary::{Briefs, state_name};
 
@@ -52,16 +52,7 @@ impl JobService for Jobs {
             serde_json::from_str(&request.order).map_err(|e| Status::invalid_argument(format!("malformed order: {e}")))?;
         let deadline_ms = (request.deadline_ms > 0).then_some(request.deadline_ms);
         let ticket = Ticket::new(request.idempotency_key, request.namespace, request.priority, deadline_ms)?;
-        let spec = Spec {
-            order,
-            now_ns: 0,
-            data: String::new(),
-            existing: None,
-            earlier: None,
-            scored: None,
-            retry_of: None,
-            estimate: Estimate::default(),
-        };
+        let spec = Spec::of(order);
         let accepted = submit::submit(&self.context, &self.gates, spec, ticket).await?;
         Ok(Response::new(v1::SubmitJobResponse {
             job: accepted.job,

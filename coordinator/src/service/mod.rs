@@ -4,4 +4,5 @@ pub mod jobs;
 pub mod nodes;
 pub mod pieces;
 pub mod queries;
+pub mod triggers;
 pub mod workers;

@@ -61,7 +61,7 @@ fn sliced(job: &Job) -> impl Iterator<Item = (String, &String)> {
     asked.chain(fair).chain(limited).flat_map(|(place, columns)| columns.iter().map(move |column| (place.clone(), column)))
 }
 
-fn unsliceable(place: String, column: &str, planned: &Planned) -> Option<JobError> {
+pub(super) fn unsliceable(place: String, column: &str, planned: &Planned) -> Option<JobError> {
     let Ok(field) = planned.schema.field_with_name(column) else {
         let names = planned.schema.fields().iter().map(|field| field.name().as_str());
         return Some(JobError::at(place, format!("column `{column}` not found")).hint(meant(

@@ -10,9 +10,10 @@ use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::{Fault, Kind};
 use sheaf_records::order::{Existing, of_section};
 use sheaf_records::registry::{Record, RegistryError};
+use sheaf_score::watcher::Watcher;
 
 use super::{Plan, Sources, check_errors, describe, metric_errors, place_of, sections};
-use crate::driver::{evaluated, predict_rows};
+use crate::driver::evaluated;
 
 /// Plans a job with the model that `reference` names, or with the one that was resolved before.
 pub async fn plan_with(
@@ -44,7 +45,10 @@ pub async fn plan_with(
     if !errors.is_empty() {
         return Err(Fault::job(errors));
     }
-    super::evaluation::check(sources, merged, task_of(&artifact), &planned).await?;
+    match existing.monitors {
+        true => super::monitor::check_look(sources, &existing, &artifact, &planned).await?,
+        false => super::evaluation::check(sources, merged, task_of(&artifact), &planned).await?,
+    }
     let scored = scored(sources, &existing, artifact.clone(), now_ns).await?;
     let mut plan = describe(merged, &planned, uses(&artifact, &planned), scored);
     if existing.evaluates() {
@@ -55,6 +59,7 @@ pub async fn plan_with(
             .unwrap_or(plan.phases.len());
         plan.phases.insert(at, "evaluate".to_owned());
     }
+    plan.phases.extend(existing.monitors.then(|| "monitor".to_owned()));
     Ok(Plan { existing: Some(existing), ..plan })
 }
 
@@ -146,7 +151,11 @@ async fn scored(sources: &Sources<'_>, existing: &Existing, artifact: Artifact, 
     let planned = sections::plan_rows(sources.stores, &existing.job, section, now_ns).await?;
     let order = of_section(&existing.job, section, existing.model.clone())?;
     let session = sources.stores.session(now_ns);
-    match predict_rows(artifact, &order).compile(planned.schema.clone(), &session).map_err(Fault::from) {
+    let watcher = Watcher::of_order(sources.registry, &order, &artifact).await?;
+    match sheaf_score::rows(artifact, &order, watcher.as_ref(), &planned.schema)
+        .compile(planned.schema.clone(), &session)
+        .map_err(Fault::from)
+    {
         Ok(_) => Ok(Some(planned)),
         Err(fault) if fault.kind == Kind::Data => Err(JobError::at("predict", fault.message).into()),
         Err(fault) => Err(fault),

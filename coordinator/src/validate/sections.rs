@@ -46,7 +46,7 @@ pub async fn plan_scored(
 ) -> Result<Planned, Fault> {
     let job = &reading::remembered(job.clone(), &reading::tables(job, &trained.dataset));
     let planned = plan_rows(stores, job, section, now_ns).await?;
-    let features = columns.iter().filter(|c| c.used && c.role.split(", ").all(|role| !BESIDE.contains(&role)));
+    let features = columns.iter().filter(|c| c.used && is_feature(c));
     let read: Vec<&str> = features.map(|c| c.name.as_str()).collect();
     has_columns(&planned, &read, job, section).map_err(Fault::job)?;
     Ok(planned)
@@ -54,6 +54,11 @@ pub async fn plan_scored(
 
 /// Roles that only training needs.
 const BESIDE: [&str; 4] = ["target", "weight", "split", "key"];
+
+/// Whether scoring needs a column that is used.
+pub fn is_feature(column: &ColumnUse) -> bool {
+    column.role.split(", ").all(|role| !BESIDE.contains(&role))
+}
 
 /// Plans the rows that the section scores.
 pub async fn plan_rows(stores: &Stores, job: &Job, section: &PredictSection, now_ns: i64) -> Result<Planned, Fault> {

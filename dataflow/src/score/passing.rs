@@ -2,7 +2,7 @@
 
 mod given;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
@@ -10,6 +10,7 @@ use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::DataFusionError;
 use datafusion::prelude::SessionContext;
 use sheaf_job::{Job, JobError};
+use sheaf_learn::drift::Tally;
 
 use self::given::Given;
 use super::{CompiledScorer, Scorer};
@@ -26,6 +27,9 @@ pub struct Passing {
     given: Given,
     /// What prepares the rows, where they are those of a table.
     prepare: Option<Rowwise>,
+    needs: Vec<String>,
+    reads: Vec<String>,
+    tally: Option<Arc<Mutex<Tally>>>,
 }
 
 impl Passing {
@@ -46,7 +50,15 @@ impl Passing {
         let known = |name: &str| known.iter().find(|(input, _)| *input == name).map(|(_, kind)| kind.clone());
         let given = Given::new(rows, read, known);
         let given = given.typed(prepared_schema(&given.meant, "input")?);
-        Ok(Self { scorer: scorer.compile(Arc::clone(&given.typed), session)?, given, prepare: None })
+        let needs = predicting(&scorer);
+        Ok(Self {
+            scorer: scorer.compile(Arc::clone(&given.typed), session)?,
+            given,
+            prepare: None,
+            needs,
+            reads: inputs,
+            tally: None,
+        })
     }
 
     /// Ready for batches of the one table that a job reads, whose query runs over them. `now_ns`: the job's time.
@@ -83,10 +95,13 @@ impl Passing {
         if query.shape == QueryShape::General {
             return Err(not_by_row(job));
         }
-        let prepare = Rowwise::compile(session, &query.plan, None, &path).map_err(|error| match error {
-            DataError::Job(error) => FitError::Job(error),
-            other => FitError::Data(other.to_string()),
-        })?;
+        let compile = |wanted: Option<&[String]>| {
+            Rowwise::compile(session, &query.plan, wanted, &path).map_err(|error| match error {
+                DataError::Job(error) => FitError::Job(error),
+                other => FitError::Data(other.to_string()),
+            })
+        };
+        let prepare = compile(None)?;
         if let Some(field) = prepare.source.iter().map(|at| all.typed.field(*at)).find(|field| field.data_type().is_null()) {
             let name = field.name();
             let message = format!("column `{name}` has a type that is not supported");
@@ -94,7 +109,28 @@ impl Passing {
         }
         let given = all.only(&prepare.source);
         let scorer = with_keys_of(scorer, &prepare.schema);
-        Ok(Self { scorer: scorer.compile(Arc::clone(&prepare.schema), session)?, given, prepare: Some(prepare) })
+        let compiled = scorer.compile(Arc::clone(&prepare.schema), session)?;
+        let sources = |of: Vec<String>| {
+            compile(Some(&of)).map(|narrow| narrow.source.iter().map(|at| all.typed.field(*at).name().clone()).collect())
+        };
+        let (needs, reads) = (sources(predicting(&scorer))?, sources(scorer.inputs())?);
+        Ok(Self { scorer: compiled, given, prepare: Some(prepare), needs, reads, tally: None })
+    }
+
+    /// The same, counting what it scores into a tally of the scorer's watch.
+    #[must_use]
+    pub fn counting(self, tally: Option<Arc<Mutex<Tally>>>) -> Self {
+        Self { tally, ..self }
+    }
+
+    /// The given columns on which predictions depend.
+    pub fn needs(&self) -> &[String] {
+        &self.needs
+    }
+
+    /// Those, and the ones that are carried along or slice.
+    pub fn reads(&self) -> &[String] {
+        &self.reads
     }
 
     /// Columns that come out, as [`CompiledScorer::schema`] has them.
@@ -120,6 +156,14 @@ impl Passing {
     }
 
     fn score_prepared(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+        let scored = self.in_pieces(rows)?;
+        if let Some(tally) = &self.tally {
+            self.scorer.count(rows, &scored, &mut tally.lock().unwrap_or_else(PoisonError::into_inner))?;
+        }
+        Ok(scored)
+    }
+
+    fn in_pieces(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
         let most = self.scorer.rows_at_once();
         if rows.num_rows() <= most {
             return self.scorer.score(rows);
@@ -130,10 +174,15 @@ impl Passing {
     }
 }
 
-/// Only the columns that identify a row which are there.
+/// The prepared columns that the features are made of.
+fn predicting(scorer: &Scorer) -> Vec<String> {
+    crate::view::View::scoring(&scorer.pipeline).inputs()
+}
+
+/// Of the columns that identify a row, and of those that slice, only those which are there.
 fn with_keys_of(scorer: &Scorer, rows: &Schema) -> Scorer {
     let there = |name: &&String| rows.column_with_name(name).is_some();
-    Scorer { key: scorer.key.iter().filter(there).cloned().collect(), ..scorer.clone() }
+    Scorer { key: scorer.key.iter().filter(there).cloned().collect(), ..scorer.clone() }.watching(scorer.watch.clone(), rows)
 }
 
 fn not_by_row(job: &Job) -> FitError {

@@ -15,7 +15,7 @@ configMapGenerator:
       - MODEL=card-fraud@production
       # SHEAF_STORES by its older name, the one that workers take too. It serves gs:// and az:// as well.
       - >-
-        SHEAF_S3=[{"prefix": "s3://example-lake/sheaf", "credentials": "role", "region": "eu-west-1"},
+        SHEAF_STORES=[{"prefix": "s3://example-lake/sheaf", "credentials": "role", "region": "eu-west-1"},
         {"prefix": "s3://example-lake/data", "credentials": "role", "region": "eu-west-1"}]
   - name: sheaf-agent
     files: [agent.yaml]

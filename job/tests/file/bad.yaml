@@ -107,16 +107,23 @@ error: `seed` is given twice; first on line 4, column 1
   | ^^^^
   = help: keep one of them
 
-=== later sections
+=== limits at work
 ...
-seed: 1
-monitor: {drift: {metric: psi, max: 0.2}}
+columns: {target: y}
+train: {algorithm: logistic_regression}
+monitor:
+  drift: [{metric: pis, max: 0.2}, {metric: ks}]
+  fairness: {metric: disparate_impact, min: 0.8}
+  false_alarms: 5
+  webhook: https://hooks.example/x
 >>>
-error: `monitor` is not supported yet
- --> job.yaml:5:1
-  |
-5 | monitor: {drift: {metric: psi, max: 0.2}}
-  | ^^^^^^^
+
+=== a promotion without a test
+...
+columns: {target: y}
+train: {algorithm: logistic_regression}
+publish: {alias: production, promote: production}
+>>>
 
 === flags and includes
 ...

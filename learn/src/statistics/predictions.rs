@@ -123,7 +123,7 @@ impl SinglePass for Predictions {
         let predicted = (!classes.is_empty()).then(|| ColumnProfile { exact, ..of_runs(name, rows, classes, class) });
         let numbers =
             self.names().into_iter().zip(scores).filter(|(name, _)| !name.is_empty()).map(|(name, (infinite, runs))| {
-                let column = ColumnProfile::of_numbers(&name, rows, infinite, runs);
+                let column = ColumnProfile::of_numbers(&name, rows, infinite, runs, self.draw.edges_of(self.outputs));
                 ColumnProfile { exact, ..column }
             });
         Ok(predicted.into_iter().chain(numbers).collect())

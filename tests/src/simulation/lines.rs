@@ -59,6 +59,7 @@ pub(super) fn command(command: &Command) -> String {
 /// An entry of the log.
 pub(super) fn entry(entry: &Entry) -> String {
     match entry {
+        Entry::Kept { changes, .. } => format!("{} values kept", changes.len()),
         Entry::LeaderStarted { .. } => "leader started".to_owned(),
         Entry::JobSubmitted { job, key, .. } => format!("{job} submitted under {key:?}"),
         Entry::JobStarted { job, .. } => format!("{job} started"),

@@ -47,6 +47,7 @@ pub fn options(dir: &Path, trust: Trust) -> CoordinatorOptions {
         running_jobs: 1,
         speculation: true,
         admin: None,
+        duty: Default::default(),
         checkpoint_every: Duration::from_secs(5),
     }
 }

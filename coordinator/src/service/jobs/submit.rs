@@ -60,6 +60,11 @@ impl Ticket {
         let key = if key.is_empty() { ulid::Ulid::new().to_string() } else { format!("{namespace}/{key}") };
         Ok(Self { key, namespace, priority, deadline_ms })
     }
+
+    /// The job that its key stands for already.
+    pub async fn known(&self, context: &Context) -> Result<Option<JobId>, Fault> {
+        context.read(|jobs| jobs.0.keys.get(&self.key).cloned()).await
+    }
 }
 
 /// What comes of a submit.
@@ -120,13 +125,14 @@ async fn checked(context: &Context, spec: Spec, accepted: Millis) -> Result<Spec
     let workers = workers(context).await.map_err(|status| Fault::internal(status.message()))?;
     estimate.workers = workers.len() as u32;
     estimate.memory_bytes = workers.iter().map(|worker| worker.memory_bytes).sum();
-    Ok(Spec { order, now_ns, data, existing, earlier, scored, estimate, retry_of: spec.retry_of })
+    Ok(Spec { order, now_ns, data, existing, earlier, scored, estimate, retry_of: spec.retry_of, cause: spec.cause })
 }
 
 /// Writes the job into the log and queues it.
 async fn enqueue(context: &Context, spec: String, ticket: Ticket, accepted: Millis) -> Result<(JobId, bool), Fault> {
     let Ticket { key, namespace, priority, deadline_ms } = ticket;
     let job = JobId(ulid::Ulid::new().to_string());
+    context.needs(&job, vec![spec.clone()], false).await?;
     let deadline = deadline_ms.map(|ms| accepted.plus(Millis(ms)));
     let key = Some(key);
     let entry = Entry::JobSubmitted { job, key, spec, priority, namespace: namespace.clone(), deadline, now: accepted };

@@ -58,15 +58,6 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      initContainers:
-        # Files of a secret belong to root and are read through the group; a token is for its owner alone.
-        - name: token
-          image: sheaf
-          command: [install, -m, "600", /etc/sheaf/token, /run/sheaf/token]
-          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          volumeMounts:
-            - {name: tls, mountPath: /etc/sheaf, readOnly: true}
-            - {name: token, mountPath: /run/sheaf}
       containers:
         - name: sheaf
           image: sheaf
@@ -77,7 +68,7 @@ spec:
             - --listen=0.0.0.0:8080
             - --tls-cert=/etc/sheaf/tls.crt
             - --tls-key=/etc/sheaf/tls.key
-            - --token-file=/run/sheaf/token
+            - --token-file=/etc/sheaf/token
           envFrom:
             - configMapRef: {name: sheaf}
             - secretRef: {name: sheaf-serve-stores, optional: true}
@@ -102,9 +93,7 @@ spec:
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: tls, mountPath: /etc/sheaf, readOnly: true}
-            - {name: token, mountPath: /run/sheaf, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: tls, secret: {secretName: sheaf-serve, defaultMode: 288}}
-        - {name: token, emptyDir: {medium: Memory}}
         - {name: tmp, emptyDir: {}}

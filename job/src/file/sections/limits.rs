@@ -60,7 +60,7 @@ fn limit(reader: &mut Reader<'_>, entry: &Entry, at: &str, evaluate: &Evaluate) 
 }
 
 /// At least one bound, and not crossed.
-fn bounds(reader: &mut Reader<'_>, fields: &Fields<'_>, min: Option<f64>, max: Option<f64>) -> bool {
+pub(super) fn bounds(reader: &mut Reader<'_>, fields: &Fields<'_>, min: Option<f64>, max: Option<f64>) -> bool {
     match (min, max) {
         (None, None) if fields.get("not_below").or(fields.get("not_above")).is_none() => {
             if !fields.refused {

@@ -9,6 +9,7 @@ pub mod evaluate;
 pub mod features;
 pub mod history;
 mod limits;
+mod monitor;
 pub mod predict;
 pub mod publish;
 mod scrutiny;
@@ -36,10 +37,10 @@ pub const JOB: Grammar = Grammar {
     what: "a job",
     keys: &[
         "version", "name", "seed", "params", "model", "tables", "history", "prepare", "columns", "checks", "split", "features",
-        "train", "tune", "evaluate", "publish", "predict", "write",
+        "train", "tune", "evaluate", "monitor", "publish", "predict", "write",
     ],
     hidden: &["shard_rows"],
-    later: &["monitor"],
+    later: &[],
     peers: &[
         ("random_state", "write `seed`"),
         ("random_seed", "write `seed`"),
@@ -109,7 +110,6 @@ pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
     let features = fields.get("features").map(|n| features::read(reader, n)).unwrap_or_default();
     let learners = fields.get("train").map(|n| train::read(reader, n, &mut columns)).unwrap_or_default();
     let evaluate = fields.get("evaluate").map(|n| evaluate::read(reader, n)).unwrap_or_default();
-    let publish = fields.get("publish").and_then(|n| publish::read(reader, n));
     let predict = fields.get("predict").and_then(|n| predict::read(reader, n));
     let write = fields.get("write").map(|n| predict::read_write(reader, n)).unwrap_or_default();
     let shard_rows = fields.get("shard_rows").and_then(|n| reader.integer(n, "shard_rows", 1, i128::from(u32::MAX)));
@@ -128,12 +128,15 @@ pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
         train: learners.first().cloned(),
         tune: None,
         evaluate,
-        publish,
+        monitor: None,
+        publish: None,
         predict,
         write,
         shard_rows: shard_rows.and_then(|r| u32::try_from(r).ok()),
     };
     tune::read(reader, fields.get("tune"), learners, &mut job);
+    job.monitor = fields.get("monitor").and_then(|n| monitor::read(reader, n, &job)).map(Box::new);
+    job.publish = fields.get("publish").and_then(|n| publish::read(reader, n, &mut job));
     checks::by_itself(reader, &mut job);
     split::tell_leaks(reader, &job);
     if reader.diagnostics.is_empty() {
@@ -263,6 +266,7 @@ pub fn schema() -> Value {
             "train": train::schema(),
             "tune": tune::schema(),
             "evaluate": evaluate::schema(),
+            "monitor": monitor::schema(),
             "publish": publish::schema(),
             "predict": predict::schema(),
             "write": predict::write_schema()

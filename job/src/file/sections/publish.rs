@@ -1,11 +1,13 @@
 //! `publish`, and the names of the registry.
 
 use serde_json::{Value, json};
+use sheaf_learn::metrics::Metric;
+use sheaf_learn::registry;
 
-use crate::{ExportFormat, Publish};
+use crate::{Contest, ExportFormat, Job, Publish};
 
 use crate::file::read::{Grammar, Reader};
-use crate::file::yaml::{Node, shorten};
+use crate::file::yaml::{Node, Yaml, shorten};
 
 /// What a registry name looks like.
 pub const NAME_PATTERN: &str = "^[a-z0-9][a-z0-9._-]{0,99}$";
@@ -13,7 +15,7 @@ const MAX_NAME: usize = 100;
 
 const PUBLISH: Grammar = Grammar {
     what: "`publish`",
-    keys: &["model", "alias", "export"],
+    keys: &["model", "alias", "promote", "export"],
     hidden: &[],
     later: &["description", "tags", "card"],
     peers: &[
@@ -27,13 +29,51 @@ const PUBLISH: Grammar = Grammar {
     ],
 };
 
-/// Reads the section.
-pub fn read(reader: &mut Reader<'_>, node: &Node) -> Option<Publish> {
+const PROMOTE: Grammar = Grammar {
+    what: "`promote`",
+    keys: &["to", "metric", "maximize", "minimize", "by"],
+    hidden: &[],
+    later: &[],
+    peers: &[("alias", "write `to`")],
+};
+
+/// Reads the section. What `promote` needs to be measured goes into the job's evaluation.
+pub fn read(reader: &mut Reader<'_>, node: &Node, job: &mut Job) -> Option<Publish> {
     let fields = reader.fields(node, "publish", &PUBLISH)?;
     let model = fields.get("model").and_then(|n| registry_name(reader, n, "publish.model"));
-    let alias = fields.get("alias").and_then(|n| alias(reader, n));
+    let alias = fields.get("alias").and_then(|n| alias(reader, n, "publish.alias"));
+    if let Some(contest) = fields.get("promote").and_then(|n| contest(reader, n, job)) {
+        if alias.as_ref() == Some(&contest.alias) {
+            let message = format!("`alias` makes every model `{}`, better or not", contest.alias);
+            reader.error_at("publish.alias", message).help("remove it, or write `alias: candidate`");
+        }
+        job.evaluate.confidence.get_or_insert_default();
+        job.evaluate.contest = Some(contest);
+    }
     let export = fields.get("export").map(|n| exports(reader, n)).unwrap_or_default();
     Some(Publish { model, alias, export })
+}
+
+/// An alias alone, or a map that says more.
+fn contest(reader: &mut Reader<'_>, node: &Node, job: &Job) -> Option<Contest> {
+    let (at, train) = ("publish.promote", job.train.as_ref()?);
+    let task = (registry::learner(&train.algorithm).ok()?.task)(&train.params)?;
+    if reader.diagnostics.is_empty()
+        && (super::empty_segment(job.split.as_ref(), "test").is_some() || !job.evaluate.measures("test"))
+    {
+        let hint = "keep the newest rows for it: `split: {by: time, test: 14d}`";
+        reader.error_at(at, "`promote` compares two models on test rows, and none are measured").help(hint);
+    }
+    if !matches!(node.value, Yaml::Map(_)) {
+        let metric = job.evaluate.metric_names(task).into_iter().next()?;
+        let maximize = Metric::parse(task, &metric).ok()?.higher_is_better;
+        return Some(Contest { alias: alias(reader, node, at)?, metric, maximize, by: 0.0 });
+    }
+    let fields = reader.fields(node, at, &PROMOTE)?;
+    let (metric, maximize) = super::tune::goal(reader, &fields, job, task)?;
+    let by = fields.get("by").map_or(Some(0.0), |n| reader.number(n, &fields.at("by")))?;
+    let alias = fields.get("to").map_or(Some("production".to_owned()), |n| alias(reader, n, &fields.at("to")))?;
+    Some(Contest { alias, metric, maximize, by })
 }
 
 /// One format or several, none twice.
@@ -71,8 +111,7 @@ pub fn registry_name(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<S
     None
 }
 
-fn alias(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
-    let at = "publish.alias";
+fn alias(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<String> {
     let place = reader.place(at, node);
     let alias = registry_name(reader, node, at)?;
     if alias == "latest" {
@@ -93,6 +132,10 @@ pub fn schema() -> Value {
         "additionalProperties": false,
         "properties": {
             "model": {"type": "string", "pattern": NAME_PATTERN},
+            "promote": {"type": ["string", "object"], "additionalProperties": false, "properties": {
+                "to": {"type": "string", "pattern": NAME_PATTERN, "default": "production"}, "by": {"type": "number", "default": 0},
+                "metric": {"type": "string"}, "maximize": {"type": "string"}, "minimize": {"type": "string"}
+            }},
             "export": {"anyOf": [{"enum": ["onnx"]}, {"type": "array", "items": {"enum": ["onnx"]}, "uniqueItems": true}]},
             "alias": {"type": "string", "pattern": NAME_PATTERN, "not": {"anyOf": [{"const": "latest"}, {"pattern": "^[0-9]+$"}]}}
         }

@@ -100,13 +100,13 @@ fn task_of(train: &Train) -> Option<Task> {
 }
 
 /// What decides, and whether more of it is better.
-fn goal(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job, task: Task) -> Option<(String, bool)> {
+pub(super) fn goal(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job, task: Task) -> Option<(String, bool)> {
     let said: Vec<_> = ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
     let (key, name) = match said[..] {
         [] => ("metric", job.evaluate.metric_names(task).into_iter().next()?),
         [(key, node)] => (key, evaluate::named(reader, node, &fields.at(key), &job.evaluate)?),
         _ => {
-            reader.error_at("tune", "one measure decides").help("keep one of `metric`, `maximize` and `minimize`");
+            reader.error_at(&fields.path, "one measure decides").help("keep one of `metric`, `maximize` and `minimize`");
             return None;
         }
     };

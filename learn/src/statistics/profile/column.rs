@@ -9,6 +9,7 @@ use super::distinct::{Distinct, Valued, of_numbers};
 use super::summary::{Summary, frequent, runs_of, total};
 use super::{ColumnProfile, NumberProfile, Runs, Value};
 use crate::algorithm::Merge;
+use crate::drift::Spread;
 use crate::kernels::Number;
 use crate::shard::Column;
 use crate::statistics::moments::{ColumnMoments, Moments};
@@ -112,25 +113,28 @@ pub fn shortened(text: &[u8]) -> Vec<u8> {
     [&text[..end], "…".as_bytes(), format!("{:016x}", xxh3_64(text)).as_bytes()].concat()
 }
 
-/// The total of all shards as people get it, with at most `most` frequent values.
-pub(super) fn described(name: &str, part: Part, moments: Option<&Moments>, most: usize) -> ColumnProfile {
+/// The total of all shards as people get it, with at most `most` frequent values, and a spread of so many edges.
+pub(super) fn described(name: &str, part: Part, moments: Option<&Moments>, most: usize, edges: Option<u64>) -> ColumnProfile {
     match part {
         Part::Texts { rows, nulls, values } => {
             let known = Known::of(values, rows - nulls);
-            known.profile(name, [rows, nulls], most, |text| Value::Text(VocabularyValue(text)), None)
+            let spread = edges.map(|edges| Spread::of_texts(&known.runs, edges));
+            ColumnProfile { spread, ..known.profile(name, [rows, nulls], most, |text| Value::Text(VocabularyValue(text)), None) }
         }
         Part::Numbers { zeros, values } => {
             let all = ColumnMoments::new(name, moments.unwrap_or(&Moments::of(&[])));
             let known = Known::of(values, all.rows - all.missing - all.infinite);
+            let summary = Summary::new(&known.runs);
             let numbers = NumberProfile {
                 zeros,
                 min: all.min,
                 max: all.max,
                 mean: all.mean,
                 variance: all.variance,
-                ..Summary::new(&known.runs).profile(all.infinite)
+                ..summary.profile(all.infinite)
             };
-            known.profile(name, [all.rows, all.missing], most, |key| Value::Number(value(key)), Some(numbers))
+            let column = known.profile(name, [all.rows, all.missing], most, |key| Value::Number(value(key)), Some(numbers));
+            ColumnProfile { spread: summary.spread(edges), ..column }
         }
     }
 }
@@ -165,7 +169,7 @@ impl<V: Valued> Known<V> {
         let (distinct, exact, sampled) = (self.distinct, self.exact, total(&self.runs));
         let top = frequent(self.runs, most, value);
         let (name, data_type) = (name.to_owned(), String::new());
-        ColumnProfile { name, data_type, rows, missing, distinct, exact, sampled, top, numbers }
+        ColumnProfile { name, data_type, rows, missing, distinct, exact, sampled, top, numbers, spread: None }
     }
 }
 

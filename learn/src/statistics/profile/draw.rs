@@ -16,9 +16,17 @@ pub struct Draw {
     pub seed: u64,
     /// Rows of the dataset.
     pub rows: u64,
+    /// Edges by which the spread of a column's values is kept; 0: it is not.
+    #[serde(default)]
+    pub edges: u64,
 }
 
 impl Draw {
+    /// Edges of each of so many columns: beyond a hundred columns fewer, always with the deciles among them.
+    pub(crate) fn edges_of(&self, columns: usize) -> Option<u64> {
+        (self.edges > 0).then(|| (self.edges * 10 / columns.max(100) as u64).max(1) * 10)
+    }
+
     /// The drawn training rows of a shard, ascending.
     pub(crate) fn rows(&self, shard: &EncodedShard) -> Vec<usize> {
         self.some(shard, SAMPLE)

@@ -19,6 +19,7 @@ use super::moments::{Moments, MomentsOutput, MomentsPass};
 use super::vocabulary::VocabularyValue;
 use super::{PerColumn, PerSegment, Runs, SinglePass, names, params};
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
+use crate::drift::Spread;
 use crate::kernels::Level;
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{EncodedShard, Segment};
@@ -71,6 +72,9 @@ pub struct ColumnProfile {
     /// More of columns of numbers; booleans are 0 and 1, dates days and timestamps nanoseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numbers: Option<NumberProfile>,
+    /// Where the `sampled` values lie, for comparing later rows with them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<Spread>,
 }
 
 /// A value and how often it was met among the `sampled` rows.
@@ -198,7 +202,9 @@ impl Algorithm for Profile {
             let most = most_listed(self.names.len());
             for (at, part) in group.clone().zip(columns) {
                 let moments = train.and_then(|moments| moments.get(at)?.as_ref());
-                state.columns.extend(part.map(|part| described(&self.names[at], part, moments, most)));
+                state.columns.extend(
+                    part.map(|part| described(&self.names[at], part, moments, most, self.draw.edges_of(self.names.len()))),
+                );
             }
         }
         state.next = group.end as u32;

@@ -1,6 +1,7 @@
 //! What sorted runs of values say: moments, quantiles and the most frequent ones.
 
 use super::{ColumnProfile, Frequent, NumberProfile, PROBABILITIES, Runs, TOP, Value};
+use crate::drift::Spread;
 use crate::statistics::compensated::Compensated;
 use crate::statistics::order::{key, value};
 use crate::statistics::quantiles::interpolated;
@@ -45,6 +46,11 @@ impl Summary {
         }
     }
 
+    /// Where the values lie, if edges are wanted.
+    pub(super) fn spread(&self, edges: Option<u64>) -> Option<Spread> {
+        Some(Spread::of_numbers(&self.0, edges?))
+    }
+
     /// The mean and the central moments up to the fourth; NaN without values.
     fn moments(&self) -> [f64; 4] {
         let rows = total(&self.0) as f64;
@@ -87,14 +93,15 @@ pub(crate) fn of_runs<V>(name: &str, rows: u64, runs: Runs<V, u64>, value: impl 
     let (sampled, distinct) = (total(&runs), runs.len() as u64);
     let top = frequent(runs, TOP, value);
     let (name, data_type, missing) = (name.to_owned(), String::new(), rows - sampled);
-    ColumnProfile { name, data_type, rows, missing, distinct, exact: true, sampled, top, numbers: None }
+    ColumnProfile { name, data_type, rows, missing, distinct, exact: true, sampled, top, numbers: None, spread: None }
 }
 
 impl ColumnProfile {
     /// A column of numbers of which all are known: so many infinite ones, and the finite ones as keys.
-    pub(crate) fn of_numbers(name: &str, rows: u64, infinite: u64, runs: Runs<u64, u64>) -> Self {
-        let numbers = Some(Summary::new(&runs).profile(infinite));
+    pub(crate) fn of_numbers(name: &str, rows: u64, infinite: u64, runs: Runs<u64, u64>, edges: Option<u64>) -> Self {
+        let summary = Summary::new(&runs);
+        let (numbers, spread) = (Some(summary.profile(infinite)), summary.spread(edges));
         let column = of_runs(name, rows, runs, |key| Value::Number(value(key)));
-        Self { missing: column.missing - infinite, numbers, ..column }
+        Self { missing: column.missing - infinite, numbers, spread, ..column }
     }
 }

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use arrow::array::RecordBatch;
 use futures::StreamExt as _;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
@@ -15,6 +16,7 @@ use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::rows::CompiledRows;
 use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::stores::{Stores, is_remote};
+use sheaf_learn::drift::Tally;
 use sheaf_records::documents::join;
 use sheaf_records::fault::Fault;
 use sheaf_records::retry;
@@ -63,14 +65,22 @@ impl Place {
     }
 }
 
-/// Writes `shards` into `place` as the file of `chunk`; gives the rows written. The file appears whole.
+/// Rows that were made, and what was counted of them if they are watched.
+pub type Made = (u64, Option<Tally>);
+
+/// Scores `shards` for what is counted alone.
+pub async fn watch_chunk(reader: &Reader, rows: &CompiledRows, shards: Range<u32>) -> Result<Made, Fault> {
+    make(reader, rows, shards, |_| Ok(())).await
+}
+
+/// Writes `shards` into `place` as the file of `chunk`. The file appears whole.
 pub async fn write_chunk(
     reader: &Reader,
     rows: &CompiledRows,
     shards: Range<u32>,
     place: &Place,
     chunk: u32,
-) -> Result<u64, Fault> {
+) -> Result<Made, Fault> {
     let folder = match place {
         Place::Folder(folder) => folder,
         Place::Store { scratch, .. } => scratch.path(),
@@ -101,27 +111,41 @@ pub async fn write_chunk(
     Ok(written)
 }
 
-async fn write(reader: &Reader, rows: &CompiledRows, shards: Range<u32>, path: &Path) -> Result<u64, Fault> {
+async fn write(reader: &Reader, rows: &CompiledRows, shards: Range<u32>, path: &Path) -> Result<Made, Fault> {
     let properties = WriterProperties::builder()
         .set_compression(Compression::SNAPPY)
         .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
         .build();
     let file = File::create(path).map_err(|e| disk(path, e))?;
     let mut writer = ArrowWriter::try_new(file, rows.schema(), Some(properties)).map_err(|e| disk(path, e))?;
-    let mut written = 0;
+    let written = make(reader, rows, shards, |made| {
+        writer.write(made).map_err(|e| disk(path, e))?;
+        if writer.in_progress_size() >= ROW_GROUP_BYTES {
+            writer.flush().map_err(|e| disk(path, e))?;
+        }
+        Ok(())
+    });
+    let written = written.await?;
+    writer.close().map_err(|e| disk(path, e))?;
+    Ok(written)
+}
+
+async fn make(
+    reader: &Reader,
+    rows: &CompiledRows,
+    shards: Range<u32>,
+    mut each: impl FnMut(&RecordBatch) -> Result<(), Fault>,
+) -> Result<Made, Fault> {
+    let (mut count, mut tally) = (0, rows.tally());
     let mut stream = std::pin::pin!(reader.shards(shards));
     while let Some(shard) = stream.next().await {
         for piece in pieces(&shard?, rows.rows_at_once()) {
-            let made = rows.make(&piece)?;
-            written += made.num_rows() as u64;
-            writer.write(&made).map_err(|e| disk(path, e))?;
-            if writer.in_progress_size() >= ROW_GROUP_BYTES {
-                writer.flush().map_err(|e| disk(path, e))?;
-            }
+            let made = rows.make_counting(&piece, &mut tally)?;
+            count += made.num_rows() as u64;
+            each(&made)?;
         }
     }
-    writer.close().map_err(|e| disk(path, e))?;
-    Ok(written)
+    Ok((count, tally))
 }
 
 /// A shard in pieces of at most so many rows.

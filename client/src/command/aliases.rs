@@ -1,0 +1,97 @@
+//! `sheaf models promote`, `rollback` and `history`.
+
+use serde_json::json;
+use sheaf_job::file::is_registry_name;
+use sheaf_records::artifact::Artifact;
+use sheaf_records::exit::Exit;
+use sheaf_records::registry::{Reason, Record, Registry, before, name_of};
+
+use super::{models, show};
+use crate::cli::{AliasArgs, ShowArgs};
+use crate::failure::Failure;
+use crate::render::at_work;
+
+/// Points an alias to a version.
+pub async fn promote(args: AliasArgs) -> Result<Exit, Failure> {
+    let registry = models::registry(&args.of.store)?;
+    let record = registry.resolve(&args.of.model).await?;
+    let now = registry.aliases(name_of(&args.of.model)).await?.remove(&args.alias);
+    point(&registry, &args, &record, now, false).await
+}
+
+/// Points it back.
+pub async fn rollback(args: AliasArgs) -> Result<Exit, Failure> {
+    let (registry, name, alias) = (models::registry(&args.of.store)?, name_of(&args.of.model), &args.alias);
+    let now = registry.resolve(&format!("{name}@{alias}")).await?.version;
+    let earlier = before(&registry.history(name).await?, alias);
+    let wanted = match earlier.last() {
+        None => {
+            return Err(Failure::usage(format!(
+                "no version of {name} is known to have been {alias} before\n  hint: `sheaf models promote` takes any"
+            )));
+        }
+        Some(last) if args.of.model == name || args.of.model == format!("{name}@{alias}") => format!("{name}@{last}"),
+        Some(_) => args.of.model.clone(),
+    };
+    let record = registry.resolve(&wanted).await?;
+    if record.version == now || !earlier.iter().any(|version| Some(*version) == record.version) {
+        let what = if record.version == now { format!("is {alias} now") } else { format!("was not {alias} before this one") };
+        return Err(Failure::usage(format!(
+            "{wanted} {what}\n  hint: name the version to go back to, or `{name}` alone for the one before"
+        )));
+    }
+    point(&registry, &args, &record, now, true).await
+}
+
+async fn point(
+    registry: &Registry,
+    args: &AliasArgs,
+    record: &Record,
+    now: Option<u32>,
+    rollback: bool,
+) -> Result<Exit, Failure> {
+    let alias = &args.alias;
+    if !is_registry_name(alias) || alias == "latest" || alias.bytes().all(|b| b.is_ascii_digit()) {
+        return Err(Failure::usage(format!(
+            "`{alias}` cannot be an alias\n  hint: write a word of a-z, 0-9, `.`, `_` and `-`; no number, and not `latest`"
+        )));
+    }
+    let (Some(name), Some(version)) = (&record.name, record.version) else {
+        return Err(Failure::usage(
+            "an alias points to a published model\n  hint: write NAME@VERSION, as `sheaf models list` has it",
+        ));
+    };
+    // No server is sent to a model that cannot be read.
+    Artifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
+    let by = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::environment);
+    let by = by.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
+    if !registry
+        .set_alias(name, alias, version, &Reason { by, why: args.why.clone(), job: None, rollback, instead_of: Some(now) })
+        .await?
+    {
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("somebody has just moved {alias}, and nothing was changed; see `sheaf models history {name}`"),
+        ));
+    }
+    let told = json!({"name": name, "alias": alias, "version": version, "before": now, "sha256": record.sha256});
+    show(args.of.output, &told, |_, _| match now {
+        Some(now) if now == version => format!("{name}@{version} is {alias} already"),
+        Some(now) => format!("{name}@{version} is {alias}, in place of {name}@{now}"),
+        None => format!("{name}@{version} is {alias}"),
+    })
+}
+
+/// The changes of all aliases, of one, or of a version.
+pub async fn history(args: ShowArgs) -> Result<Exit, Failure> {
+    let registry = models::registry(&args.store)?;
+    registry.resolve(&args.model).await?;
+    let mut changes = registry.history(name_of(&args.model)).await?;
+    if let Some((_, wanted)) = args.model.split_once('@').filter(|(_, wanted)| *wanted != "latest") {
+        changes.retain(|change| {
+            change.alias == wanted
+                || wanted.parse().is_ok_and(|version| change.version == version || change.before == Some(version))
+        });
+    }
+    show(args.output, &json!(changes), |changes, look| at_work::changes(changes).whole(look, "no alias has moved so far"))
+}

@@ -1,0 +1,82 @@
+//! `sheaf monitor`: the job `{model, tables, monitor}` on an embedded cluster, or what such looks have left.
+
+use serde_json::json;
+use sheaf_job::{Job, Monitor, Table};
+use sheaf_records::alert::Alert;
+use sheaf_records::exit::Exit;
+use sheaf_records::fault::Fault;
+use sheaf_records::observation::{History, Observation};
+use sheaf_records::order::Order;
+use sheaf_records::registry::{Record, name_of};
+
+use super::run::{Done, execute, finish, write_report};
+use super::scored::{Given, root_of};
+use super::{models, setup, show};
+use crate::cli::MonitorArgs;
+use crate::failure::Failure;
+use crate::render::{Progress, at_work, job_result};
+use crate::watch::Ended;
+
+/// The table that `--labels` is, where the model names none.
+const LABELS: &str = "late_labels";
+/// Observations that a page draws.
+pub const DRAWN: u64 = 200;
+
+/// Looks at rows, or back.
+pub async fn monitor(args: MonitorArgs) -> Result<Exit, Failure> {
+    let (local, webhook) = (&args.embedded.local, args.alerts.webhook()?);
+    let registry = models::registry(&local.store)?;
+    let record = registry.resolve(&args.model).await?;
+    let history = History::of(registry.shelf(), name_of(&args.model));
+    if let Some(most) = args.history {
+        let mut all = history.newest(most).await?;
+        all.retain(|seen| !args.model.contains('@') || seen.model == record.pinned());
+        if let Some(file) = &args.report {
+            write_report(file, &json!({"name": args.model, "monitor": all.last(), "observations": all}))?;
+        }
+        return show(local.output, &json!(all), |all, look| {
+            at_work::observations(all).whole(look, "nothing was seen of this model so far")
+        });
+    }
+    let mut ended = look(&args, &record).await?;
+    if let Some(result) = &mut ended.result {
+        show(local.output, result, job_result)?;
+        let seen: Option<Observation> = serde_json::from_value(result["monitor"].clone()).map_err(Fault::internal)?;
+        if let Some((webhook, alert)) = webhook.zip(seen.as_ref().and_then(Alert::of))
+            && let Err(why) = webhook.insist(&alert).await
+        {
+            eprintln!("warning: the alert did not arrive: {why}");
+        }
+        if let Some(file) = &args.report {
+            result["observations"] = json!(history.newest(DRAWN).await?);
+            write_report(file, result)?;
+        }
+    }
+    finish(ended, |error| Fault::from(error).into())
+}
+
+async fn look(args: &MonitorArgs, record: &Record) -> Result<Ended, Failure> {
+    let (Job { name, params, mut tables, monitor, .. }, mut roots) =
+        Given { table: &args.table, input: None, set: &args.set }.job(record)?;
+    let mut monitor: Box<Monitor> = monitor.unwrap_or_default();
+    if let Some(path) = args.labels.as_deref().map(setup::absolute).transpose()? {
+        roots.extend(root_of(&path));
+        let labels = monitor.labels.get_or_insert_with(|| LABELS.to_owned());
+        // Keys and labels in text are read as those of the model's tables were.
+        let types = tables.iter().flat_map(|table| table.types.clone()).collect();
+        tables.retain(|table| table.name != *labels);
+        tables.push(Table { types, ..Table::at(labels.as_str(), path) });
+    }
+    let job = Job { model: Some(record.pinned()), params, tables, monitor: Some(monitor), ..Job::named(name) };
+    let (local, roots) = (&args.embedded.local, [roots, args.roots.allow_root.clone()].concat());
+    let store = setup::store(&local.store)?;
+    let (stores, progress) =
+        (setup::store_options(&store, &roots)?, if local.quiet { Progress::quiet() } else { Progress::stderr() });
+    match execute(setup::embedded(&local.cluster, args.embedded.workers, store, stores), &Order::Run { job }, None, &progress)
+        .await?
+    {
+        Done::Refused(errors) => Err(Fault::job(errors).into()),
+        Done::Interrupted => Err(Failure::new(Exit::Interrupted, "interrupted; nothing was kept")),
+        Done::Ended(ended) => Ok(ended),
+    }
+}

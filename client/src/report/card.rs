@@ -1,0 +1,74 @@
+//! The card of a model: what it is and reads, how good it is and for whom, where it comes from, and how it does at work.
+
+use serde_json::Value;
+
+use super::charts::{number, plain};
+use super::{at_work, checks, document, features, findings, list, measures, quality, section, table, text, warnings};
+use crate::render::at_work::changes;
+use crate::render::{format, models};
+
+/// The page, of a manifest as `sheaf models show` has it, with `inputs` and `observations`.
+pub fn card(model: &str, manifest: &Value) -> String {
+    let (result, job) = (&manifest["result"], &manifest["job"]);
+    let aliases = list(manifest, "aliases").iter().filter_map(Value::as_str);
+    let words: Vec<&str> = aliases.chain(text(manifest, "algorithm")).chain(text(manifest, "created")).collect();
+    let what = [
+        ("predicts", &job["columns"]["target"]),
+        ("parameters", &manifest["parameters"]),
+        ("prepare", &job["prepare"]),
+        ("sha256", &manifest["sha256"]),
+    ];
+    let what = what.into_iter().filter(|(_, value)| !value.is_null());
+    let sections = [
+        Some(format!("<header><h1>{}</h1><p class=\"quiet\">{}</p></header>\n", plain(model), plain(words.join(" · ")))),
+        measures(result),
+        section(
+            "What it is",
+            facts(what.map(|(name, value)| (name.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)))),
+        ),
+        section("What it reads, and has seen in training", inputs(manifest)),
+        section("How it decides", findings::decision(result)),
+        section("How certain that is", findings::certainty(result)),
+        section("How good it is", quality::charts(result)),
+        section("For whom it works", findings::groups(result)),
+        section("What counts most", features(result)),
+        section("Checks of the data", checks(result)),
+        section("What deserves a look", warnings(result)),
+        section(
+            "At work",
+            list(manifest, "observations").last().and_then(|newest| at_work::seen(newest, &manifest["observations"])),
+        ),
+        section("Who put it to work", findings::sheets([changes(&manifest["history"])])),
+        section("Lineage", facts(models::origin(manifest))),
+    ];
+    document(model, sections)
+}
+
+fn facts(facts: impl IntoIterator<Item = (String, String)>) -> Option<String> {
+    let rows: Vec<Vec<String>> =
+        facts.into_iter().map(|(name, value)| vec![plain(name), format!("<code>{}</code>", plain(value))]).collect();
+    table(&[("", false), ("", false)], &rows)
+}
+
+fn inputs(manifest: &Value) -> Option<String> {
+    let row = |input: &Value| {
+        let [name, kind] = [0, 1].map(|at| input[at].as_str().unwrap_or_default());
+        let column = list(&manifest["profile"], "columns").iter().find(|column| column["name"] == name).unwrap_or(&Value::Null);
+        let missing =
+            column["missing"].as_f64().zip(column["rows"].as_f64()).map(|(missing, rows)| format::percent(missing / rows));
+        let end = |key: &str| {
+            column["numbers"][key].as_f64().map(|x| match kind {
+                "timestamp" => sheaf_records::written_time(x as i64),
+                "date" => format!("{:.10}", sheaf_records::written_time((x * 86_400e9) as i64)),
+                _ => number(x),
+            })
+        };
+        let frequent = || list(column, "top").iter().filter_map(|top| text(top, "value")).take(5).collect::<Vec<_>>().join(", ");
+        let values = end("min").zip(end("max")).map_or_else(frequent, |(min, max)| format!("{min} to {max}"));
+        vec![plain(name), plain(kind), missing.unwrap_or_default(), plain(values)]
+    };
+    table(
+        &[("column", false), ("type", false), ("missing", true), ("range, or most frequent", false)],
+        &list(manifest, "inputs").iter().map(row).collect::<Vec<_>>(),
+    )
+}

@@ -1,0 +1,113 @@
+//! One look at the rows of a model at work: all of them beside those of training, and those with labels as test rows.
+
+use serde_json::Value;
+use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::plan::{Planned, plan};
+use sheaf_dataflow::rows::Rows;
+use sheaf_job::Job;
+use sheaf_learn::drift::Tally;
+use sheaf_records::artifact::Artifact;
+use sheaf_records::fault::Fault;
+use sheaf_records::observation::{LABELLED, Observation, Verdict};
+use sheaf_records::order::Existing;
+use sheaf_score::watcher::{self, Watcher};
+
+use super::run::{self, Report};
+use super::{Driver, Finish, Part, evaluated, folder, limits, measuring, phases};
+use crate::validate::monitor::{labelled, watched};
+
+/// The rest of a job that monitors, behind its checks.
+pub async fn run(
+    driver: &mut Driver,
+    existing: &Existing,
+    artifact: &Artifact,
+    (planned, dataset): (&Planned, &Dataset),
+    mut report: Report,
+) -> Result<Finish, Fault> {
+    let (watcher, rows) = watched(&driver.context.registry, existing, artifact, planned).await?;
+    let mut seen = observe(driver, &watcher, (dataset, rows), None, "monitor").await?;
+    let job = labelled(existing, artifact, planned)?;
+    let why_not = match &job {
+        Some(job) => measure(driver, job, artifact, watcher.monitor.least_rows(), &mut report).await?,
+        None => Some("the rows have no labels; `--labels` names a table of them".to_owned()),
+    };
+    seen.notes.extend(why_not.map(|why| format!("quality is not measured: {why}")));
+    let limits = std::mem::take(&mut report.limits);
+    let mut result = report.result(driver, job.as_ref().unwrap_or(&existing.job), "succeeded");
+    add_labelled(&mut seen, &result, &limits);
+    let broken = watcher::tell(&driver.context.registry, Some(seen), &mut result).await?;
+    Ok(Finish { result, broken })
+}
+
+/// Judges what was counted of some rows; where that is not at hand, they are scored for it.
+pub async fn observe(
+    driver: &mut Driver,
+    watcher: &Watcher,
+    (dataset, rows): (&Dataset, Rows),
+    tally: Option<Tally>,
+    source: &str,
+) -> Result<Observation, Fault> {
+    if let Some(seen) = driver.enter("monitor", "").await? {
+        return Ok(seen);
+    }
+    let tally = match tally {
+        Some(tally) => tally,
+        None => folder::watch(driver, dataset, rows).await?,
+    };
+    let seen = watcher.observe(&tally, &driver.job.0, source, driver.now_ns);
+    driver.finish(&seen).await?;
+    Ok(seen)
+}
+
+/// Measures the model over the rows that have labels, or says why not.
+async fn measure(
+    driver: &mut Driver,
+    job: &Job,
+    artifact: &Artifact,
+    least: u64,
+    report: &mut Report,
+) -> Result<Option<String>, Fault> {
+    let planned = plan(job, &driver.context.stores, driver.now_ns).await?;
+    driver.part = Part::Labels;
+    let dataset = phases::bring(driver, job, &planned).await?;
+    driver.part = Part::Job;
+    if dataset.rows() < least {
+        return Ok(Some(format!("{} rows have labels, and `min_rows` is {least}", dataset.rows())));
+    }
+    let rows = measuring::Rows::new(job, artifact.model.task(), &planned, &dataset)?;
+    run::evaluate(driver, job, &rows, &evaluated(job, artifact, true), artifact, report).await?;
+    limits::judge(job, report);
+    Ok(None)
+}
+
+/// Metrics, slices, fairness and limits of a result as part of an observation. A day without a fraud has no AUC, and is no alarm.
+fn add_labelled(seen: &mut Observation, result: &Value, limits: &[Value]) {
+    fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+        value.as_object().into_iter().flatten()
+    }
+    let mut add = |subject: &str, figures: &Value| {
+        for (name, value) in entries(figures).filter_map(|(name, value)| Some((name, value.as_f64()?))) {
+            // What all rows say stays.
+            seen.figures.entry(subject.to_owned()).or_default().entry(name.clone()).or_insert(value);
+        }
+    };
+    add(LABELLED, &result["metrics"]["test"]);
+    add(LABELLED, &serde_json::json!({"rows": result["rows"]["test"]}));
+    entries(&result["fairness"]["test"]).for_each(|(column, figures)| add(column, figures));
+    for (column, slices) in entries(&result["slices"]["test"]) {
+        for slice in slices.as_array().into_iter().flatten() {
+            let values: Vec<&str> =
+                slice["values"].as_array().into_iter().flatten().map(|value| value.as_str().unwrap_or("null")).collect();
+            add(&format!("{column}={}", values.join(",")), &slice["metrics"]);
+        }
+    }
+    for limit in limits {
+        let name = limit["name"].as_str().unwrap_or_default().trim_start_matches("test.").to_owned();
+        match ["value", "min", "max"].map(|key| limit[key].as_f64()) {
+            [None, ..] => seen.notes.push(format!("{name} is not judged: it is not defined over the rows with labels")),
+            [value, min, max] => {
+                seen.limits.push(Verdict { name, value, min, max, p_value: None, passed: limit["passed"] == true })
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Alerts go into the log together with what caused them, and leave it when the webhook has them: at least once, in order.
+
+use std::collections::BTreeMap;
+
+use sheaf_records::alert::Alert;
+use sheaf_records::fault::Fault;
+use sheaf_records::observation::History;
+use tokio::sync::Mutex;
+use tracing::{error, info};
+
+use super::{DutyOptions, kept};
+use crate::context::{Context, now};
+
+/// Names in the log: alerts that wait, and the last observation of each model that was read.
+const WAITING: &str = "alert/";
+const READ: &str = "read/";
+/// Alerts that wait; beyond it the oldest are given up.
+const MOST_WAITING: usize = 1000;
+/// Observations of a model that are read where none was before.
+const RECENT: u64 = 8;
+
+/// What has an alert sent, if there is a webhook.
+pub fn post(options: &DutyOptions, alert: &Alert) -> Result<Option<kept::Change>, Fault> {
+    info!(event = alert.event, subject = alert.subject, "{}", alert.text);
+    options.alerts.as_ref().map(|_| kept::set(format!("{WAITING}{:015}-{}", now().0, alert.id), alert)).transpose()
+}
+
+/// Sends those that wait.
+pub async fn send(context: &Context, options: &DutyOptions) -> Result<(), Fault> {
+    let Some(webhook) = &options.alerts else { return Ok(()) };
+    let [sent, failed] = ["sent", "failed"].map(|outcome| context.metrics.duty().alerts.of([outcome]));
+    let mut waiting: BTreeMap<String, Alert> = kept::all(context, WAITING).await?;
+    while let Some((name, alert)) = waiting.pop_first() {
+        let arrived = webhook.send(&alert).await;
+        if arrived.is_ok() { &sent } else { &failed }.inc();
+        match arrived {
+            Ok(()) => {}
+            Err(why) if waiting.len() >= MOST_WAITING => error!(why, text = alert.text, "an alert is given up"),
+            Err(why) => return Err(Fault::internal(why)),
+        }
+        kept::commit(context, vec![(format!("{WAITING}{name}"), None)]).await?;
+    }
+    Ok(())
+}
+
+/// The last observation of each model that this process has shown.
+#[derive(Default)]
+pub struct News(Mutex<BTreeMap<String, u64>>);
+
+impl News {
+    /// Shows new observations as metrics, and posts what they say. A model whose history is damaged holds no other one up.
+    pub async fn read(&self, context: &Context, options: &DutyOptions) -> Result<(), Fault> {
+        let (read, mut shown, mut outcome) = (kept::all::<u64>(context, READ).await?, self.0.lock().await, Ok(()));
+        for name in context.registry.names().await? {
+            outcome = outcome
+                .and(of_model(context, options, &name, read.get(&name).copied(), shown.entry(name.clone()).or_default()).await);
+        }
+        outcome
+    }
+}
+
+async fn of_model(context: &Context, options: &DutyOptions, name: &str, read: Option<u64>, shown: &mut u64) -> Result<(), Fault> {
+    let history = History::of(context.registry.shelf(), name);
+    let last = history.last().await?;
+    let recent = last.saturating_sub(RECENT);
+    let read = read.unwrap_or(recent);
+    for number in read.min(recent).max(*shown) + 1..=last {
+        let Some(seen) = history.get(number).await? else { continue };
+        context.metrics.duty().figures.show(name, &seen);
+        if number > read {
+            let alert = Alert::of(&seen).map(|alert| post(options, &alert)).transpose()?.flatten();
+            kept::commit(context, alert.into_iter().chain([kept::set(format!("{READ}{name}"), &number)?]).collect()).await?;
+        }
+        *shown = number;
+    }
+    Ok(())
+}

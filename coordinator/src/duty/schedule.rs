@@ -1,0 +1,54 @@
+//! The times of a cron expression in a zone.
+
+use chrono::DateTime;
+use chrono_tz::Tz;
+use croner::Cron;
+
+/// Times that one look passes over.
+const MOST_SKIPPED: u64 = 100_000;
+
+pub struct Schedule(Cron, Tz);
+
+impl Schedule {
+    pub fn new(cron: &str, zone: &str) -> Result<Self, String> {
+        let times = cron.parse().map_err(|e| {
+            format!("`{cron}` is no schedule ({e}); write minute, hour, day, month and weekday, as in \"0 6 * * MON\"")
+        })?;
+        Ok(Self(times, zone.parse().map_err(|_| format!("`{zone}` is no zone; write one as in Europe/Berlin"))?))
+    }
+
+    /// The first time after one, both in ms since 1970.
+    pub fn after(&self, ms: i64) -> Option<i64> {
+        let from = DateTime::from_timestamp(ms.div_euclid(1000), 0)?.with_timezone(&self.1);
+        self.0.find_next_occurrence(&from, false).ok().map(|next| next.timestamp_millis())
+    }
+
+    /// Of the times from `first` up to `now` the last one, and how many come before it.
+    pub fn latest(&self, first: i64, now: i64) -> (u64, i64) {
+        let due = std::iter::successors(Some(first), |time| self.after(*time).filter(|next| *next <= now));
+        (0..=MOST_SKIPPED).zip(due).last().unwrap_or((0, first))
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    fn times(cron: &str, from: &str) -> Vec<String> {
+        let (schedule, from) = (Schedule::new(cron, "Europe/Berlin").unwrap(), DateTime::parse_from_rfc3339(from).unwrap());
+        let times = std::iter::successors(schedule.after(from.timestamp_millis()), |time| schedule.after(*time));
+        times.take(3).map(|ms| sheaf_records::written_time(ms * 1_000_000)[5..16].to_owned()).collect()
+    }
+
+    #[test]
+    fn a_day_whose_clocks_change_has_its_time_once() {
+        assert_eq!(times("30 2 * * *", "2026-03-28T00:00:00Z"), ["03-28T01:30", "03-29T01:00", "03-30T00:30"]);
+        assert_eq!(times("30 2 * * *", "2026-10-24T00:00:00Z"), ["10-24T00:30", "10-25T00:30", "10-26T01:30"]);
+    }
+
+    #[test]
+    fn the_hour_that_comes_twice_is_an_hour() {
+        assert_eq!(times("0 * * * *", "2026-10-24T23:30:00Z"), ["10-25T00:00", "10-25T01:00", "10-25T02:00"]);
+    }
+}

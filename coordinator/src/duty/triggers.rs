@@ -1,0 +1,290 @@
+//! Triggers: never twice, never silently skipped. One log entry moves a trigger's cursor and notes the firing as due; its job is
+//! then submitted under a key made of the firing, as often as it takes. The next cause waits until that job has ended.
+
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sheaf_cluster::durable::{JobState, Outcome};
+use sheaf_cluster::id::JobId;
+use sheaf_job::file::is_registry_name;
+use sheaf_records::alert::Alert;
+use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::order::Order;
+use sheaf_records::trigger::{Cause, Firing, FiringState, Standing, Template, Trigger};
+use sheaf_records::{now_ns, written_time};
+use tokio::sync::Mutex;
+use tracing::{info, warn};
+
+use super::causes::{Cursor, Look};
+use super::{DutyOptions, alerts, kept};
+use crate::context::{Context, Spec};
+use crate::crash;
+use crate::service::jobs::{Gates, Ticket, submit};
+
+/// What their names begin with in the log.
+const PREFIX: &str = "trigger/";
+const MOST_TRIGGERS: usize = 1000;
+/// Steps of a trigger in a round: an end, a skip, a cause and its submit.
+const STEPS: usize = 4;
+/// Firings of a trigger that are remembered, and characters of the message of each.
+const FIRINGS: usize = 50;
+const MESSAGE: usize = 500;
+
+/// A trigger in the log.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct State {
+    /// Tells it from an earlier one of its name.
+    id: String,
+    /// Where its job file is, below the store, and what its jobs are called.
+    template: String,
+    job_name: String,
+    cursor: Cursor,
+    standing: Standing,
+}
+
+/// The triggers of a coordinator.
+pub struct Triggers {
+    context: Context,
+    options: DutyOptions,
+    gates: Gates,
+    /// Held by who changes a trigger; when stores were last looked into.
+    turn: Mutex<Option<Instant>>,
+}
+
+impl Triggers {
+    /// Those that the log has.
+    pub fn new(context: Context, options: DutyOptions) -> Self {
+        Self { context, options, gates: Gates::default(), turn: Mutex::default() }
+    }
+
+    /// All of them, by name.
+    pub async fn list(&self) -> Result<Vec<Standing>, Fault> {
+        Ok(kept::all(&self.context, PREFIX).await?.into_values().map(|state: State| state.standing).collect())
+    }
+
+    /// Adds one, or replaces that of its name.
+    pub async fn put(&self, trigger: Trigger, template: &Template, by: String) -> Result<Standing, Fault> {
+        let _turn = self.turn.lock().await;
+        let mut others = kept::all::<State>(&self.context, PREFIX).await?;
+        let old = others.remove(&trigger.name);
+        let job_name = template.job(now_ns()).map_err(|why| Fault::new(Kind::Job, why))?.name;
+        check(&trigger, &job_name, &others.into_values().collect::<Vec<_>>()).map_err(|why| Fault::new(Kind::Job, why))?;
+        let id = old.as_ref().map_or_else(|| ulid::Ulid::new().to_string(), |old| old.id.clone());
+        let cursor = match old.as_ref().filter(|old| old.standing.trigger.cause == trigger.cause) {
+            Some(old) => old.cursor.clone(),
+            None => self.look(&id, &trigger).begin().await?,
+        };
+        let file = format!("{}/job-{}.json", folder(&id), ulid::Ulid::new());
+        self.context.registry.shelf().write(&file, template).await?;
+        let firings = old.as_ref().map(|old| old.standing.firings.clone()).unwrap_or_default();
+        let standing = Standing { trigger, by, next_ms: cursor.next_ms, trouble: None, firings };
+        let state = State { id, template: file, job_name, cursor, standing };
+        self.commit(old.as_ref(), &state, None).await?;
+        Ok(state.standing)
+    }
+
+    /// Removes one; false where there is none.
+    pub async fn remove(&self, name: &str) -> Result<bool, Fault> {
+        let _turn = self.turn.lock().await;
+        let Some(old) = kept::all::<State>(&self.context, PREFIX).await?.remove(name) else { return Ok(false) };
+        kept::commit(&self.context, vec![(format!("{PREFIX}{name}"), None)]).await?;
+        self.context.stores.delete_folder(&self.context.registry.shelf().location(&folder(&old.id))).await?;
+        Ok(true)
+    }
+
+    /// Takes each as far as it goes now.
+    pub(super) async fn round(&self) -> Result<(), Fault> {
+        let mut polled = self.turn.lock().await;
+        let poll = polled.is_none_or(|at| at.elapsed() >= self.options.poll_every);
+        *polled = poll.then(Instant::now).or(*polled);
+        for (name, mut state) in kept::all::<State>(&self.context, PREFIX).await? {
+            // Whoever asks for a rate sees the first one, too.
+            ["started", "refused", "skipped"]
+                .into_iter()
+                .for_each(|outcome| drop(self.context.metrics.duty().firings.of([&name, outcome])));
+            if state.standing.trouble.is_some() && !poll {
+                continue;
+            }
+            for _ in 0..STEPS {
+                let (next, alert) = self.step(&state, poll).await.unwrap_or_else(|fault| troubled(&state, &fault));
+                if next == state {
+                    break;
+                }
+                self.commit(Some(&state), &next, alert).await?;
+                state = next;
+            }
+        }
+        Ok(())
+    }
+
+    fn look<'a>(&'a self, id: &str, trigger: &'a Trigger) -> Look<'a> {
+        Look { context: &self.context, trigger, folder: folder(id) }
+    }
+
+    /// Writes a state, and removes the files that only the one before it named.
+    async fn commit(&self, old: Option<&State>, new: &State, alert: Option<Alert>) -> Result<(), Fault> {
+        let alert = alert.map(|alert| alerts::post(&self.options, &alert)).transpose()?.flatten();
+        let state = kept::set(format!("{PREFIX}{}", new.standing.trigger.name), new)?;
+        kept::commit(&self.context, alert.into_iter().chain([state]).collect()).await?;
+        let files = |state: &State| state.cursor.files.iter().chain([&state.template]).cloned().collect::<Vec<_>>();
+        for file in old.map(files).unwrap_or_default() {
+            if !files(new).contains(&file) {
+                self.context.registry.shelf().remove(&file).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn step(&self, state: &State, poll: bool) -> Result<(State, Option<Alert>), Fault> {
+        let (mut next, trigger) = (state.clone(), &state.standing.trigger);
+        let (firings, mut promoted) = (&mut next.standing.firings, None);
+        match firings.last_mut() {
+            Some(firing) if firing.state == FiringState::Due => self.start(state, firing).await?,
+            Some(firing) if firing.state == FiringState::Started => promoted = self.follow(firing).await?,
+            last => {
+                let number = last.map_or(0, |last| last.number) + 1;
+                firings.extend(self.look(&state.id, trigger).next(&mut next.cursor, poll).await?.map(|came| {
+                    let state = if came.is_skipped { FiringState::Skipped } else { FiringState::Due };
+                    Firing { number, now_ms: came.now_ms, cause: came.what, job: None, state, message: String::new() }
+                }));
+                firings.drain(..firings.len().saturating_sub(FIRINGS));
+            }
+        }
+        let changed = firings.last_mut().filter(|firing| Some(&**firing) != state.standing.firings.last());
+        let alert = changed.and_then(|firing| {
+            firing.message = format!("{:.MESSAGE$}", firing.message);
+            self.tell(state, firing, promoted)
+        });
+        (next.standing.next_ms, next.standing.trouble) = (next.cursor.next_ms, None);
+        Ok((next, alert))
+    }
+
+    async fn start(&self, state: &State, firing: &mut Firing) -> Result<(), Fault> {
+        crash::point("after-firing");
+        let (trigger, now_ns) = (&state.standing.trigger, firing.now_ms * 1_000_000);
+        let ticket = ticket(trigger, format!("trigger/{}/{}", state.id, firing.number)).map_err(Fault::internal)?;
+        // Its job file may have been replaced since.
+        if let Some(job) = ticket.known(&self.context).await? {
+            (firing.state, firing.job) = (FiringState::Started, Some(job.0));
+            return Ok(());
+        }
+        let template: Option<Template> = self.context.registry.shelf().read(&state.template).await?;
+        let template = template.ok_or_else(|| Fault::internal("its job file is no longer in the store; add it again"))?;
+        (firing.state, firing.job, firing.message) = match template.job(now_ns) {
+            Err(why) => (FiringState::Refused, None, why),
+            Ok(job) => {
+                let spec =
+                    Spec { now_ns, cause: Some(format!("{}: {}", trigger.name, firing.cause)), ..Spec::of(Order::Run { job }) };
+                let accepted =
+                    submit(&self.context, &self.gates, spec, ticket).await.map_err(|status| Fault::internal(status.message()))?;
+                match accepted.errors.first() {
+                    None => (FiringState::Started, Some(accepted.job), String::new()),
+                    Some(error) => (FiringState::Refused, None, format!("{}: {}", error.path, error.message)),
+                }
+            }
+        };
+        Ok(())
+    }
+
+    /// Notes how its job has ended, if it has; gives whether its model was promoted, if it was meant to be.
+    async fn follow(&self, firing: &mut Firing) -> Result<Option<bool>, Fault> {
+        let (job, mut promoted) = (JobId(firing.job.clone().unwrap_or_default()), None);
+        (firing.state, firing.message) =
+            match self.context.read(|jobs| jobs.0.jobs.get(&job).map(|record| record.state.clone())).await? {
+                Some(JobState::Queued | JobState::Running) => return Ok(None),
+                None => (FiringState::Failed, "it has ended, and the log no longer knows how".to_owned()),
+                Some(JobState::Ended(Outcome::Cancelled)) => (FiringState::Cancelled, String::new()),
+                Some(JobState::Ended(Outcome::Failed { message, .. })) => (FiringState::Failed, message),
+                Some(JobState::Ended(Outcome::Succeeded { result })) => {
+                    match self.context.documents.get::<Value>(&result).await {
+                        Err(fault) if fault.retry => return Err(fault),
+                        Err(fault) => (FiringState::Succeeded, fault.message),
+                        Ok(result) => {
+                            promoted = result["promotion"]["promoted"].as_bool();
+                            (FiringState::Succeeded, result["promotion"]["text"].as_str().unwrap_or_default().to_owned())
+                        }
+                    }
+                }
+            };
+        Ok(promoted)
+    }
+
+    /// Logs and counts a firing that has got on; gives the alert, if people should know.
+    fn tell(&self, state: &State, firing: &Firing, promoted: Option<bool>) -> Option<Alert> {
+        let (name, job) = (&state.standing.trigger.name, firing.job.as_deref().unwrap_or_default());
+        let outcome = format!("{:?}", firing.state).to_lowercase();
+        info!(trigger = name, number = firing.number, outcome, job, cause = firing.cause, "trigger fired");
+        if matches!(firing.state, FiringState::Started | FiringState::Refused | FiringState::Skipped) {
+            self.context.metrics.duty().firings.of([name, &outcome]).inc();
+        }
+        let (event, advice) = match (firing.state, promoted) {
+            (FiringState::Refused, _) => (
+                "trigger_failed",
+                "mend the job file or its data, and submit it by hand: this firing is not tried again".to_owned(),
+            ),
+            (FiringState::Skipped, _) => ("trigger_failed", "submit by hand what is still needed".to_owned()),
+            (FiringState::Failed, _) => (
+                "job_failed",
+                format!("`sheaf jobs show {job}` says more, `sheaf jobs retry {job}` runs it again with the same $now"),
+            ),
+            (_, Some(true)) => ("promoted", "nothing; `sheaf models rollback` takes it back".to_owned()),
+            (_, Some(false)) => {
+                ("not_promoted", format!("`sheaf jobs show {job}` has both models; `sheaf models promote` does it all the same"))
+            }
+            _ => return None,
+        };
+        let what = format!("trigger {name} ({}): {outcome}. {}", firing.cause, firing.message);
+        Some(Alert::new(
+            format!("{}-{}", state.id, firing.number),
+            event,
+            name,
+            written_time(firing.now_ms * 1_000_000),
+            &what,
+            advice,
+        ))
+    }
+}
+
+fn folder(id: &str) -> String {
+    format!("triggers/{id}")
+}
+
+fn ticket(trigger: &Trigger, key: String) -> Result<Ticket, String> {
+    Ticket::new(key, trigger.namespace.clone(), trigger.priority, trigger.deadline_ms)
+        .map_err(|status| status.message().to_owned())
+}
+
+/// A trigger that could not take its step stays where it is, and says so once.
+fn troubled(state: &State, fault: &Fault) -> (State, Option<Alert>) {
+    let (mut next, name) = (state.clone(), &state.standing.trigger.name);
+    if next.standing.trouble.is_some() {
+        return (next, None);
+    }
+    warn!(trigger = name, error = %fault, "a trigger does not get on, and tries again");
+    let what =
+        format!("trigger {name} does not get on: {}", next.standing.trouble.insert(format!("{:.MESSAGE$}", fault.message)));
+    let advice = "mend that; it goes on by itself, and nothing is left out".to_owned();
+    (next, Some(Alert::new(ulid::Ulid::new().to_string(), "trigger_failed", name, written_time(now_ns()), &what, advice)))
+}
+
+fn check(trigger: &Trigger, job_name: &str, others: &[State]) -> Result<(), String> {
+    ticket(trigger, String::new())?;
+    if !is_registry_name(&trigger.name) {
+        return Err(format!("`{:.100}` cannot name a trigger; write a word of a-z, 0-9, `.`, `_` and `-`", trigger.name));
+    }
+    if others.len() >= MOST_TRIGGERS {
+        return Err(format!("a cluster has at most {MOST_TRIGGERS} triggers; remove one"));
+    }
+    let Cause::Job { name } = &trigger.cause else { return Ok(()) };
+    let mut others: Vec<&State> = others.iter().filter(|other| other.standing.trigger.namespace == trigger.namespace).collect();
+    let mut started = vec![job_name];
+    while let Some(job) = started.pop() {
+        if job == name {
+            return Err(format!("`{job_name}` after `{name}` would start itself, without end"));
+        }
+        let follow = others.extract_if(.., |other| matches!(&other.standing.trigger.cause, Cause::Job { name } if name == job));
+        started.extend(follow.map(|other| other.job_name.as_str()));
+    }
+    Ok(())
+}

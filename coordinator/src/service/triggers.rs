@@ -1,0 +1,55 @@
+//! The service by which triggers are added, listed and removed.
+
+use std::sync::Arc;
+
+use sheaf_proto::v1::{self, trigger_service_server::TriggerService};
+use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::trigger::Standing;
+use sheaf_runtime::auth::Peer;
+use tonic::{Request, Response, Status};
+
+use crate::duty::Triggers;
+
+/// [`TriggerService`] over the log. A change is a task of its own: a caller who goes away does not cut it off.
+pub struct TriggerDesk(pub Arc<Triggers>);
+
+#[tonic::async_trait]
+impl TriggerService for TriggerDesk {
+    async fn put_trigger(&self, request: Request<v1::PutTriggerRequest>) -> Result<Response<v1::PutTriggerResponse>, Status> {
+        let by = request.extensions().get::<Peer>().map(|peer| peer.name.clone()).unwrap_or_default();
+        let malformed = |e| Status::invalid_argument(format!("malformed trigger: {e}"));
+        let trigger = serde_json::from_str(&request.get_ref().trigger).map_err(malformed)?;
+        let template = serde_json::from_str(&request.get_ref().template).map_err(malformed)?;
+        let triggers = Arc::clone(&self.0);
+        let put = tokio::spawn(async move { triggers.put(trigger, &template, by).await }).await;
+        Ok(Response::new(v1::PutTriggerResponse { standing: written(&put.map_err(Fault::internal).flatten().map_err(status)?)? }))
+    }
+
+    async fn list_triggers(&self, _: Request<v1::ListTriggersRequest>) -> Result<Response<v1::ListTriggersResponse>, Status> {
+        let standing = self.0.list().await.map_err(status)?.iter().map(written).collect::<Result<_, _>>()?;
+        Ok(Response::new(v1::ListTriggersResponse { standing }))
+    }
+
+    async fn remove_trigger(
+        &self,
+        request: Request<v1::RemoveTriggerRequest>,
+    ) -> Result<Response<v1::RemoveTriggerResponse>, Status> {
+        let (triggers, name) = (Arc::clone(&self.0), request.into_inner().name);
+        let unknown = Status::not_found(format!("there is no trigger `{name:.100}`; `sheaf triggers list` shows them"));
+        let removed = tokio::spawn(async move { triggers.remove(&name).await }).await;
+        removed
+            .map_err(Fault::internal)
+            .flatten()
+            .map_err(status)?
+            .then(|| Response::new(v1::RemoveTriggerResponse {}))
+            .ok_or(unknown)
+    }
+}
+
+fn written(standing: &Standing) -> Result<String, Status> {
+    serde_json::to_string(standing).map_err(|e| Status::internal(e.to_string()))
+}
+
+fn status(fault: Fault) -> Status {
+    if fault.kind == Kind::Internal { Status::internal(fault.message) } else { Status::invalid_argument(fault.message) }
+}

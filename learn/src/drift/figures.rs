@@ -1,0 +1,221 @@
+//! What is said of a column's new rows beside those of training: a figure is a line of [`FIGURES`].
+
+use super::{Cells, Grid, Reference};
+use crate::distributions::kolmogorov_above;
+use crate::math::{exp, ln};
+
+/// Bins of equal share in training, for numbers.
+const BINS: u64 = 10;
+/// Values up to which each has a bin of its own: numbers, and texts.
+const FEW_NUMBERS: usize = 20;
+const FEW_TEXTS: usize = 50;
+/// The share that an empty bin is taken to have in the PSI.
+const EMPTY: f64 = 1e-4;
+
+/// A figure of a column.
+pub struct Figure {
+    /// Name in limits and results.
+    pub name: &'static str,
+    /// What others call it.
+    pub same: &'static [&'static str],
+    /// Its value, if the column has one.
+    pub of: fn(&Pair<'_>) -> Option<f64>,
+    /// Of a distance from training: how likely rows of the same source differ so much, at most.
+    pub chance: Option<fn(&Pair<'_>) -> f64>,
+}
+
+const OF_VALUES: Option<fn(&Pair<'_>) -> f64> = Some(|pair| pair.chance_of_values());
+
+/// All figures.
+#[rustfmt::skip]
+pub const FIGURES: &[Figure] = &[
+    Figure { name: "psi", same: &[], of: |pair| pair.psi(), chance: OF_VALUES },
+    Figure { name: "jensen_shannon", same: &["js", "jensenshannon"], of: |pair| pair.jensen_shannon(), chance: OF_VALUES },
+    Figure { name: "ks", same: &["kolmogorov_smirnov"], of: |pair| pair.ks(), chance: OF_VALUES },
+    Figure { name: "wasserstein", same: &[], of: |pair| pair.wasserstein(), chance: OF_VALUES },
+    Figure { name: "unseen", same: &["unseen_categories"], of: |pair| pair.unseen(), chance: None },
+    Figure { name: "null_share", same: &["nulls", "null_fraction"], of: |pair| Some(pair.null_shares()[1]), chance: None },
+    Figure { name: "null_shift", same: &[], of: |pair| Some((pair.null_shares()[1] - pair.null_shares()[0]).abs()), chance: Some(|pair| pair.chance_of_nulls()) },
+    Figure { name: "mean", same: &[], of: |pair| pair.mean(), chance: None },
+    Figure { name: "min", same: &[], of: |pair| Some(pair.now.range?[0]), chance: None },
+    Figure { name: "max", same: &[], of: |pair| Some(pair.now.range?[1]), chance: None },
+];
+
+/// The figure of a name, ours or another tool's.
+pub fn called(name: &str) -> Option<&'static Figure> {
+    FIGURES.iter().find(|figure| figure.name == name || figure.same.contains(&name))
+}
+
+/// A column then and now.
+pub struct Pair<'a> {
+    /// In training.
+    pub then: &'a Reference,
+    /// New rows with a value, in the same grid.
+    pub now: &'a Cells,
+    /// All new rows.
+    pub rows: u64,
+}
+
+impl Pair<'_> {
+    /// Rows with a value then and now, if both have some.
+    fn totals(&self) -> Option<[f64; 2]> {
+        let totals = [self.then.spread.cells.total(), self.now.total()];
+        (!totals.contains(&0)).then(|| totals.map(|rows| rows as f64))
+    }
+
+    fn edges(&self) -> Option<&[f64]> {
+        let Grid::Edges(edges) = &self.then.spread.grid else { return None };
+        Some(edges)
+    }
+
+    /// Rows of each cell, then and now.
+    fn cells(&self) -> impl Iterator<Item = [u64; 2]> {
+        self.then.spread.cells.rows.iter().zip(&self.now.rows).map(|(then, now)| [*then, *now])
+    }
+
+    /// Rows of each bin that has some. Few values are a bin each. Many numbers are cut above each decile of training, and a
+    /// number that fills a tenth stands alone; of many texts those below 1 % share a bin.
+    fn bins(&self) -> Vec<[u64; 2]> {
+        let (spread, total) = (&self.then.spread, self.then.spread.cells.total());
+        let is_whole = spread.grid.beside(&spread.cells) == 0;
+        let (mut bins, mut open, mut below) = (Vec::new(), [0, 0], 0);
+        for (at, [then, now]) in self.cells().enumerate() {
+            let is_alone = match &spread.grid {
+                Grid::Edges(edges) => (is_whole && edges.len() <= FEW_NUMBERS) || (at % 2 == 1 && then * BINS >= total),
+                Grid::Texts(texts) => at < texts.len() && ((is_whole && texts.len() <= FEW_TEXTS) || then * 100 >= total),
+            };
+            match is_alone {
+                true => bins.push([then, now]),
+                false => open = [open[0] + then, open[1] + now],
+            }
+            let passes_decile = (below + then) * BINS / total > below * BINS / total;
+            below += then;
+            if self.edges().is_some() && (is_alone || (passes_decile && below < total)) {
+                bins.push(std::mem::take(&mut open));
+            }
+        }
+        bins.push(open);
+        bins.retain(|bin| *bin != [0, 0]);
+        bins
+    }
+
+    /// A sum over the shares of the bins.
+    fn over_bins(&self, term: impl Fn(f64, f64) -> f64) -> Option<f64> {
+        let [n, m] = self.totals()?;
+        Some(self.bins().iter().fold(0.0, |sum, [then, now]| sum + term(*then as f64 / n, *now as f64 / m)))
+    }
+
+    /// Population stability index: Σ (q − p) ln(q / p).
+    fn psi(&self) -> Option<f64> {
+        self.over_bins(|p, q| {
+            let [p, q] = [p, q].map(|share| if share > 0.0 { share } else { EMPTY });
+            (q - p) * ln(q / p)
+        })
+    }
+
+    /// `scipy.spatial.distance.jensenshannon` of the bins: from 0 to √ln 2.
+    fn jensen_shannon(&self) -> Option<f64> {
+        Some((self.over_bins(|p, q| entropy(p, (p + q) / 2.0) + entropy(q, (p + q) / 2.0))? / 2.0).max(0.0).sqrt())
+    }
+
+    /// The statistic of `scipy.stats.ks_2samp`; it falls short by no more than the share of training rows in one gap.
+    fn ks(&self) -> Option<f64> {
+        let ([n, m], mut below) = (self.edges().and(self.totals())?, [0, 0]);
+        Some(self.cells().fold(0.0, |most: f64, [then, now]| {
+            below = [below[0] + then, below[1] + now];
+            most.max((below[0] as f64 / n - below[1] as f64 / m).abs())
+        }))
+    }
+
+    /// `scipy.stats.wasserstein_distance`, in standard deviations of training. The area under a distribution function within a
+    /// gap follows from its rows and their sum, so that it is exact but for gaps in which the two functions cross.
+    fn wasserstein(&self) -> Option<f64> {
+        let (edges, [n, m], then) = (self.edges()?, self.totals()?, &self.then.spread.cells);
+        let apart = |cell: usize| then.rows[cell] as f64 / n - self.now.rows[cell] as f64 / m;
+        let area_to = |edge: f64, gap: usize| edge * apart(2 * gap) - (then.sums[gap] / n - self.now.sums[gap] / m);
+        let (mut area, mut ahead, mut last) = (0.0, 0.0, *edges.first()?);
+        for (gap, edge) in edges.iter().copied().enumerate() {
+            area += (ahead * (edge - last) + area_to(edge, gap)).abs();
+            (ahead, last) = (ahead + apart(2 * gap) + apart(2 * gap + 1), edge);
+        }
+        // A constant has no deviation to be measured by.
+        Some((area + area_to(last, edges.len()).abs()) / self.then.deviation.filter(|deviation| *deviation > 0.0).unwrap_or(1.0))
+    }
+
+    fn unseen(&self) -> Option<f64> {
+        self.then.knows_all.then(|| self.then.spread.grid.beside(self.now) as f64 / self.rows as f64)
+    }
+
+    fn mean(&self) -> Option<f64> {
+        let on_edges = self.edges()?.iter().enumerate().map(|(at, edge)| edge * self.now.rows[2 * at + 1] as f64);
+        let sum = on_edges.chain(self.now.sums.iter().copied()).fold(0.0, |sum, more| sum + more);
+        self.now.range.map(|_| sum / self.now.total() as f64)
+    }
+
+    fn null_shares(&self) -> [f64; 2] {
+        [self.then.missing as f64 / self.then.rows as f64, (self.rows - self.now.total()) as f64 / self.rows as f64]
+    }
+
+    fn chance_of_nulls(&self) -> f64 {
+        chance([self.then.missing, self.rows - self.now.total()], [self.then.rows as f64, self.rows as f64])
+    }
+
+    /// The bin that differs most, and Kolmogorov's test, joined by Bonferroni's bound. Without any value the nulls decide.
+    fn chance_of_values(&self) -> f64 {
+        let Some([n, m]) = self.totals() else { return self.chance_of_nulls() };
+        let bins = self.bins();
+        let of_bins = bins.iter().fold(1.0, |least: f64, bin| least.min(chance(*bin, [n, m]))) * bins.len() as f64;
+        self.ks().map_or(of_bins, |ks| 2.0 * of_bins.min(kolmogorov_above(ks * (n * m / (n + m)).sqrt()))).min(1.0)
+    }
+}
+
+/// p ln(p / q).
+fn entropy(p: f64, q: f64) -> f64 {
+    if p > 0.0 { p * ln(p / q) } else { 0.0 }
+}
+
+/// How likely two samples of one source have shares so far apart: 2 exp(−G / 2) with the G of their 2 × 2 table, a bound of
+/// Chernoff's kind. Unlike χ² it does not cry out at a rare category among few rows.
+fn chance(hits: [u64; 2], rows: [f64; 2]) -> f64 {
+    let share = (hits[0] + hits[1]) as f64 / (rows[0] + rows[1]);
+    let of = |hits: f64, rows: f64| entropy(hits, rows * share) + entropy(rows - hits, rows * (1.0 - share));
+    (2.0 * exp(-of(hits[0] as f64, rows[0]) - of(hits[1] as f64, rows[1]))).min(1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::drift::Spread;
+
+    fn figure(name: &str, then: &[(f64, u64)], now: &[f64]) -> Option<f64> {
+        let spread = Spread::of_numbers(then, 100);
+        let (mut cells, edges) = (spread.grid.cells(), then.iter().map(|(value, _)| *value).collect::<Vec<_>>());
+        now.iter().for_each(|value| cells.add_number(&edges, *value, 1));
+        let then =
+            &Reference { name: String::new(), rows: spread.cells.total(), spread, missing: 0, deviation: None, knows_all: true };
+        (called(name)?.of)(&Pair { then, now: &cells, rows: now.len() as u64 }).map(|value| (value * 1e6).round() / 1e6)
+    }
+
+    #[test]
+    fn a_shift_is_as_far_as_it_goes() {
+        let then = [(0.0, 1), (1.0, 1), (3.0, 1)];
+        assert_eq!(figure("wasserstein", &then, &[5.0, 6.0, 8.0]), Some(5.0));
+        assert_eq!(figure("wasserstein", &then, &[-0.5, 0.5, 2.5]), Some(0.5));
+        assert_eq!(figure("ks", &then, &[5.0, 6.0, 8.0]), Some(1.0));
+        assert_eq!(figure("js", &then, &[5.0]), Some(0.832555));
+    }
+
+    #[test]
+    fn a_rare_value_has_its_own_bin() {
+        // 0.47 ln(0.5 / 0.03) + 0.47 ln(0.97 / 0.5)
+        assert_eq!(figure("psi", &[(0.0, 3), (1.0, 97)], &[0.0, 1.0]), Some(1.633766));
+    }
+
+    #[test]
+    fn what_is_not_finite_is_missing() {
+        let now = [f64::NAN, f64::INFINITY, 1.0, 2.0];
+        assert_eq!(["null_shift", "unseen", "mean"].map(|name| figure(name, &[(1.0, 4)], &now)), [0.5, 0.25, 1.5].map(Some));
+        assert_eq!(figure("psi", &[(1.0, 4)], &now[..2]), None);
+        assert_eq!(figure("psi", &[], &now), None);
+    }
+}

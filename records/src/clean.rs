@@ -1,0 +1,257 @@
+//! Room in the store: what no job and no model needs is removed, and on demand old jobs, versions and observations.
+//! It may run beside anything ([`crate::needs`]). What it cannot read ends it before a document is removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use sheaf_dataflow::stores::{Dated, is_remote};
+
+use crate::fault::Fault;
+use crate::needs::{NEEDS, Needs, RUNNING, Running, SIGN_HOLDS, SIGNS};
+use crate::registry::{Record, Registry, before, version_file};
+use crate::shelf::Shelf;
+use crate::{observation, retry};
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// Days without a word after which a job of `sheaf run` is one that was killed.
+const KILLED_DAYS: u32 = 7;
+/// Days for which a coordinator remembers a job: so long one of a program that names no needs may need anything.
+const REMEMBERED_DAYS: u32 = 30;
+
+/// What is kept. Without a limit all of its kind is.
+#[derive(Debug, Clone)]
+pub struct Retention {
+    /// Ended jobs, with their logs, results and unpublished models.
+    pub jobs: Option<Duration>,
+    /// The newest versions of each model.
+    pub versions: Option<usize>,
+    /// Observations of models at work.
+    pub observations: Option<Duration>,
+    /// Documents, whoever needs them: one is written before what names it.
+    pub min_age: Duration,
+    /// Jobs that will never go on.
+    pub abandoned: Vec<String>,
+    /// Everything: it is only counted.
+    pub dry_run: bool,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self { jobs: None, versions: None, observations: None, min_age: DAY / 24, abandoned: Vec::new(), dry_run: false }
+    }
+}
+
+/// What was removed.
+#[derive(Debug, Default, Serialize)]
+pub struct Cleaned {
+    /// Files.
+    pub files: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Jobs.
+    pub jobs: Vec<String>,
+    /// Versions, as `NAME@VERSION`.
+    pub versions: Vec<String>,
+    /// The oldest job that may be running: no document that is younger was removed.
+    pub held_by: Option<String>,
+}
+
+/// Cleans the store of a registry.
+pub async fn clean(registry: &Registry, keep: &Retention) -> Result<Cleaned, Fault> {
+    let now_ms = crate::now_ns() / 1_000_000;
+    let (needed, in_use, cleaned) = Default::default();
+    let horizon_ms = now_ms - keep.min_age.as_millis() as i64;
+    let mut cleaner = Cleaner { registry, shelf: registry.shelf(), keep, now_ms, horizon_ms, needed, in_use, cleaned };
+    // Jobs before models: one that ends meanwhile has published by then.
+    for (job, files) in by_folder(cleaner.shelf.list("jobs").await?) {
+        cleaner.job(&job, &files).await?;
+    }
+    for (name, files) in by_folder(cleaner.shelf.list("models").await?) {
+        cleaner.model(&name, &files).await?;
+    }
+    cleaner.observations().await?;
+    cleaner.documents().await?;
+    Ok(cleaner.cleaned)
+}
+
+struct Cleaner<'a> {
+    registry: &'a Registry,
+    shelf: &'a Shelf,
+    keep: &'a Retention,
+    now_ms: i64,
+    /// Documents written from then on stay.
+    horizon_ms: i64,
+    /// Hashes that what stays names.
+    needed: BTreeSet<String>,
+    /// Those that jobs name which have not ended.
+    in_use: BTreeSet<String>,
+    cleaned: Cleaned,
+}
+
+impl Cleaner<'_> {
+    fn is_older(&self, files: &[Dated], age: Duration) -> bool {
+        files.iter().all(|file| self.now_ms - file.written_ms > age.as_millis() as i64)
+    }
+
+    async fn remove(&mut self, folder: &str, file: &Dated) -> Result<(), Fault> {
+        self.cleaned.files += 1;
+        self.cleaned.bytes += file.bytes;
+        if self.keep.dry_run { Ok(()) } else { self.shelf.remove(&format!("{folder}/{}", file.name)).await }
+    }
+
+    async fn job(&mut self, job: &String, files: &[Dated]) -> Result<(), Fault> {
+        let folder = format!("jobs/{job}");
+        // In this order: a job names its result before it stops running.
+        let running: Option<Running> = self.shelf.read(&format!("{folder}/{RUNNING}")).await?;
+        let needs: Option<Needs> = self.shelf.read(&format!("{folder}/{NEEDS}")).await?;
+        let is_killed = running.as_ref().is_some_and(|running| !running.durable) && self.is_older(files, DAY * KILLED_DAYS);
+        let is_given_up = is_killed || self.keep.abandoned.contains(job);
+        let is_unknown = needs.is_none()
+            && files.iter().any(|file| file.name != "published.json")
+            && !self.is_older(files, DAY * REMEMBERED_DAYS);
+        let is_open = !is_given_up && (running.is_some() || is_unknown || needs.as_ref().is_some_and(|needs| !needs.ended));
+        if !is_open && (is_given_up || self.keep.jobs.is_some_and(|age| self.is_older(files, age))) {
+            // Its needs go last: a folder without them is one of an older program.
+            for file in files.iter().filter(|file| file.name != NEEDS).chain(files.iter().filter(|file| file.name == NEEDS)) {
+                self.remove(&folder, file).await?;
+            }
+            self.cleaned.jobs.push(job.clone());
+            return self.prune(&folder);
+        }
+        if running.is_some() || is_unknown {
+            // Its id says when it was accepted. Stores tell times to the second.
+            let accepted = ulid::Ulid::from_string(job).ok().map(|id| id.timestamp_ms() as i64);
+            let began = files.iter().map(|file| file.written_ms).chain(accepted).min().unwrap_or(0) - 2000;
+            if began < self.horizon_ms {
+                (self.horizon_ms, self.cleaned.held_by) = (began, Some(job.clone()));
+            }
+        }
+        let documents = needs.map(|needs| needs.documents).unwrap_or_default();
+        for file in documents.iter().map(|hash| format!("objects/{hash}.json")).chain([format!("{folder}/model.json")]) {
+            let named = hashes(&self.shelf.bytes(&file).await?.unwrap_or_default());
+            self.in_use.extend(named.iter().filter(|_| is_open).cloned());
+            self.needed.extend(named);
+        }
+        self.needed.extend(documents);
+        if is_open { Ok(()) } else { self.prune(&folder) }
+    }
+
+    /// The versions that have an alias, that one rollback leads to, and the latest.
+    async fn named(&self, name: &str) -> Result<BTreeSet<u32>, Fault> {
+        let (aliases, history) = (self.registry.aliases(name).await?, self.registry.history(name).await?);
+        let earlier = aliases.keys().filter_map(|alias| before(&history, alias).pop());
+        let named: Vec<u32> = earlier.chain(aliases.values().copied()).collect();
+        Ok(named.into_iter().chain(self.registry.version_of(name).await?).collect())
+    }
+
+    async fn model(&mut self, name: &str, files: &[Dated]) -> Result<(), Fault> {
+        let (folder, mut kept) = (format!("models/{name}"), self.named(name).await?);
+        let (mut gone, mut exports) = (Vec::new(), BTreeSet::new());
+        for (rank, version) in self.registry.versions(name).await?.into_iter().rev().enumerate() {
+            let Some(record) = self.shelf.read::<Record>(&version_file(name, version)).await? else { continue };
+            let is_old = self.keep.versions.is_some_and(|most| rank >= most.max(1));
+            let file = files.iter().find(|file| format!("{folder}/{}", file.name) == version_file(name, version));
+            if let Some(file) = file.filter(|_| is_old && !kept.contains(&version) && !self.in_use.contains(&record.artifact)) {
+                let aliases = self.registry.aliases(name).await?;
+                if !aliases.values().any(|named| *named == version) {
+                    self.remove(&folder, file).await?;
+                    if self.registry.aliases(name).await? == aliases || self.keep.dry_run {
+                        self.cleaned.versions.push(record.pinned());
+                        gone.extend(record.exports.into_values().map(|export| export.file));
+                        continue;
+                    }
+                    // It may have been promoted at this moment.
+                    self.shelf.create(&version_file(name, version), &record).await?;
+                }
+            }
+            kept.extend(record.warm_start.iter().filter(|parent| parent.name == record.name).filter_map(|parent| parent.version));
+            exports.extend(record.exports.into_values().map(|export| export.file));
+            self.needed.extend(
+                [Some(record.artifact), record.training_profile, record.warm_start.map(|parent| parent.artifact)]
+                    .into_iter()
+                    .flatten(),
+            );
+        }
+        gone.retain(|export| !exports.contains(export));
+        for file in files.iter().filter(|file| gone.contains(&format!("{folder}/{}", file.name))) {
+            self.remove(&folder, file).await?;
+        }
+        Ok(())
+    }
+
+    /// The last one of a model stays: it says what is broken, and which number comes next.
+    async fn observations(&mut self) -> Result<(), Fault> {
+        let Some(age) = self.keep.observations else { return Ok(()) };
+        for (name, mut files) in by_folder(self.shelf.list(observation::FOLDER).await?) {
+            let last = observation::History::of(self.shelf, &name).hinted().await?;
+            files.retain(|file| file.name.trim_end_matches(".json").parse().is_ok_and(|number: u64| number < last));
+            files.retain(|file| self.is_older(std::slice::from_ref(file), age));
+            for file in &files {
+                self.remove(&format!("{}/{name}", observation::FOLDER), file).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn documents(&mut self) -> Result<(), Fault> {
+        let mut unneeded = self.shelf.list("objects").await?;
+        let is_unneeded = |hash: &str| hashes(hash.as_bytes()) == [hash] && !self.needed.contains(hash);
+        unneeded.retain(|file| file.written_ms < self.horizon_ms && file.name.strip_suffix(".json").is_some_and(is_unneeded));
+        while let Some(file) = unneeded.pop_if(|_| self.keep.dry_run) {
+            self.remove("objects", &file).await?;
+        }
+        while !unneeded.is_empty() {
+            let sign = format!("{SIGNS}/{}.json", ulid::Ulid::new());
+            // An empty file finds room on a full disk.
+            self.shelf.write_bytes(&sign, bytes::Bytes::new()).await?;
+            let removed = self.under_sign(&mut unneeded).await;
+            self.shelf.remove(&sign).await.and(removed)?;
+        }
+        Ok(())
+    }
+
+    async fn under_sign(&mut self, unneeded: &mut Vec<Dated>) -> Result<(), Fault> {
+        let began = Instant::now();
+        while let Some(file) = unneeded.pop_if(|_| began.elapsed() < SIGN_HOLDS) {
+            let location = self.shelf.location(&format!("objects/{}", file.name));
+            let written = retry::store(|| self.shelf.stores.written_ms(&location)).await?;
+            if written.is_some_and(|written| written <= file.written_ms) && began.elapsed() < SIGN_HOLDS * 10 {
+                self.remove("objects", &file).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the empty folders of a job that has ended; object stores have none.
+    fn prune(&self, folder: &str) -> Result<(), Fault> {
+        fn prune(folder: &Path) {
+            let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+            entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| prune(&entry.path()));
+            // It is refused where something is in it.
+            let _ = std::fs::remove_dir(folder);
+        }
+        if !self.keep.dry_run && !is_remote(&self.shelf.base) {
+            prune(&self.shelf.stores.folder(&self.shelf.location(folder))?);
+        }
+        Ok(())
+    }
+}
+
+/// Files by their first folder, named from there on.
+fn by_folder(files: Vec<Dated>) -> BTreeMap<String, Vec<Dated>> {
+    let mut folders = BTreeMap::<_, Vec<_>>::new();
+    for file in &files {
+        if let Some((folder, name)) = file.name.split_once('/') {
+            folders.entry(folder.to_owned()).or_default().push(Dated { name: name.to_owned(), ..*file });
+        }
+    }
+    folders
+}
+
+/// All that looks like a hash in a JSON text, whatever its keys are or will be.
+fn hashes(text: &[u8]) -> Vec<String> {
+    let found = text.split(|byte| *byte == b'"').filter(|word| word.len() == 64 && word.iter().all(u8::is_ascii_hexdigit));
+    found.map(|hash| String::from_utf8_lossy(hash).into_owned()).collect()
+}

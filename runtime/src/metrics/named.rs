@@ -1,0 +1,103 @@
+//! Metrics whose labels are names that operators have given: of models, their columns, triggers. Never what a caller says.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Mutex, PoisonError};
+
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::{MetricType, TypedMetric};
+use prometheus_client::registry::Metric;
+use sheaf_records::observation::Observation;
+
+use super::{Exposition, Level, Spans};
+
+/// Figures of one model that are shown.
+const MOST_FIGURES: usize = 2000;
+
+/// One metric for each set of values of its labels.
+#[derive(Debug)]
+pub struct Named<M, const N: usize> {
+    family: Family<Vec<(&'static str, String)>, M>,
+    labels: [&'static str; N],
+}
+
+impl<M: Default + Clone, const N: usize> Named<M, N> {
+    /// Of these values.
+    pub fn of(&self, values: [&str; N]) -> M {
+        self.family.get_or_create(&self.labelled(values)).clone()
+    }
+
+    fn labelled(&self, values: [&str; N]) -> Vec<(&'static str, String)> {
+        self.labels.into_iter().zip(values.map(|value| value.replace(['"', '\\', '\n'], "_"))).collect()
+    }
+}
+
+impl TypedMetric for Spans {
+    const TYPE: MetricType = MetricType::Histogram;
+}
+
+impl EncodeMetric for Spans {
+    fn encode(&self, encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        self.0.encode(encoder)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        Self::TYPE
+    }
+}
+
+impl Exposition {
+    /// A metric with such labels.
+    pub fn named<M: Default + Clone + Metric + TypedMetric, const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: [&'static str; N],
+    ) -> Named<M, N> {
+        Named { family: self.add(name, help, Family::default()), labels }
+    }
+}
+
+/// The version whose figures are shown, and their columns and names.
+type Shown = (String, BTreeSet<(String, String)>);
+
+/// The newest figures of models at work.
+#[derive(Debug)]
+pub struct Figures {
+    values: Named<Gauge<f64, AtomicU64>, 3>,
+    broken: Named<Level, 1>,
+    at: Named<Level, 1>,
+    shown: Mutex<BTreeMap<String, Shown>>,
+}
+
+impl Figures {
+    /// None so far.
+    pub fn new(e: &mut Exposition) -> Self {
+        Self {
+            values: e.named("monitor_value", "The newest value of a figure", ["model", "column", "metric"]),
+            broken: e.named("monitor_limits_broken", "Limits that were broken when they were last judged", ["model"]),
+            at: e.named("monitor_timestamp_seconds", "Time of the newest observation", ["model"]),
+            shown: Mutex::default(),
+        }
+    }
+
+    /// Shows an observation. Figures that it lacks stay, unless they are another version's.
+    pub fn show(&self, model: &str, seen: &Observation) {
+        let mut all = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let (version, shown) = all.entry(model.to_owned()).or_default();
+        if std::mem::replace(version, seen.model.clone()) != seen.model || shown.len() > MOST_FIGURES {
+            for (column, name) in std::mem::take(shown) {
+                self.values.family.remove(&self.values.labelled([model, &column, &name]));
+            }
+        }
+        let figures = seen.figures.iter().flat_map(|(column, figures)| figures.iter().map(move |figure| (column, figure)));
+        for (column, (name, value)) in figures.take(MOST_FIGURES) {
+            self.values.of([model, column, name]).set(*value);
+            shown.insert((column.clone(), name.clone()));
+        }
+        self.broken.of([model]).set(seen.standing.len() as i64);
+        self.at.of([model]).set(chrono::DateTime::parse_from_rfc3339(&seen.at).map_or(0, |at| at.timestamp()));
+    }
+}

@@ -1,0 +1,169 @@
+//! One version of a model, opened once for the rows of many requests.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use sheaf_dataflow::score::{Passing, Scorer};
+use sheaf_dataflow::stores::Stores;
+use sheaf_dataflow::types;
+use sheaf_job::Job;
+use sheaf_learn::drift::Tally;
+use sheaf_records::artifact::Artifact;
+use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::order::{pin_now, scoring};
+use sheaf_records::registry::{Record, Registry};
+
+use crate::columns::Given;
+use crate::watcher::Watcher;
+
+/// For so long a query that asks for the time goes on with one answer.
+const NOW_HOLDS_NS: i64 = 1_000_000_000;
+
+/// A model that is ready.
+pub struct Opened {
+    /// Where it comes from.
+    pub record: Record,
+    /// Who watches its rows, and what was counted since somebody took that.
+    pub watched: Option<(Watcher, Arc<Mutex<Tally>>)>,
+    /// Takes prepared rows.
+    pub prepared: Arc<Entrance>,
+    /// Takes the rows of its table, as of a time; or why there is none.
+    table: Result<Mutex<(i64, Arc<Entrance>)>, String>,
+    asks_time: bool,
+    scorer: Scorer,
+    stores: Stores,
+}
+
+/// A way for rows into a model.
+pub struct Entrance {
+    /// The columns that must be given, in the order of training.
+    pub needs: Vec<FieldRef>,
+    /// All that are planned with, and whether one is looked at.
+    columns: (SchemaRef, Vec<bool>),
+    passing: Passing,
+}
+
+impl Opened {
+    /// Loads and plans the model of a record. `watches`: absent, it is watched if its job says how.
+    pub async fn open(registry: &Registry, record: Record, watches: Option<bool>) -> Result<Self, Fault> {
+        let (stores, now_ns) = (registry.shelf().stores.clone(), sheaf_records::now_ns());
+        let artifact = Artifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
+        let mut watched = None;
+        if watches.unwrap_or(record.job.monitor.is_some()) {
+            let watcher = Watcher::open(registry, &record, &artifact, record.job.monitor.as_deref()).await?;
+            let tally = Arc::new(Mutex::new(watcher.watch.tally()));
+            watched = Some((watcher, tally));
+        }
+        let (watch, tally) = watched.as_ref().map(|(watcher, tally)| (Arc::clone(&watcher.watch), Arc::clone(tally))).unzip();
+        let scorer = Scorer { watch, ..Scorer::new(artifact.pipeline, artifact.model) };
+        let columns = prepared_columns(&record, &scorer);
+        let passing = Passing::prepared(&scorer, &columns, &stores.session(now_ns))?.counting(tally);
+        let prepared = Entrance::new(columns, passing);
+        let asks_time = record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
+            let sql = sql.to_lowercase();
+            sql.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "now" | "current" | "today"))
+        });
+        let mut opened = Self { record, watched, prepared, table: Err(String::new()), asks_time, scorer, stores };
+        opened.table = opened.plan(now_ns).await.map(|entrance| Mutex::new((now_ns, entrance)));
+        Ok(opened)
+    }
+
+    /// Why it takes prepared rows only.
+    pub fn only_prepared(&self) -> Option<&str> {
+        self.table.as_ref().err().map(String::as_str)
+    }
+
+    /// The way for rows of its table, through its own SQL; where there is none, that for prepared rows.
+    pub async fn entrance(&self) -> Result<Arc<Entrance>, Fault> {
+        let Ok(table) = &self.table else { return Ok(Arc::clone(&self.prepared)) };
+        let (now_ns, (planned_ns, entrance)) =
+            (sheaf_records::now_ns(), table.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        if !self.asks_time || (now_ns - planned_ns).abs() < NOW_HOLDS_NS {
+            return Ok(entrance);
+        }
+        let entrance = self.plan(now_ns).await.map_err(Fault::internal)?;
+        *table.lock().unwrap_or_else(PoisonError::into_inner) = (now_ns, Arc::clone(&entrance));
+        Ok(entrance)
+    }
+
+    async fn plan(&self, now_ns: i64) -> Result<Arc<Entrance>, String> {
+        let read = match &self.record.tables[..] {
+            [read] => read,
+            [] => return Err("its record names no table".to_owned()),
+            several => return Err(format!("its query reads {} tables", several.len())),
+        };
+        let mut job: Job = scoring(&self.record.remembered_job());
+        job.tables.retain(|table| table.sql.is_some() || table.name == read.name);
+        job.params.remove("now");
+        pin_now(&mut job, now_ns);
+        let fields = read.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
+        let columns = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let planned =
+            Passing::of_table(&self.scorer, &job, &columns, &self.stores.session(now_ns), now_ns).await.map_err(Fault::from);
+        let passing = planned.map_err(|fault| fault.errors.into_iter().next().map_or(fault.message, |error| error.message))?;
+        Ok(Entrance::new(columns, passing.counting(self.watched.as_ref().map(|(_, tally)| Arc::clone(tally)))))
+    }
+}
+
+/// What the features read, the offset, and what slices.
+fn prepared_columns(record: &Record, scorer: &Scorer) -> SchemaRef {
+    let mut inputs = scorer.pipeline.inputs.clone();
+    if record.imported.is_some() {
+        // Callers of another library's model send a matrix in the order of its features.
+        let of = |input: &String, feature: &String| {
+            scorer.pipeline.inputs.iter().filter(|(name, _)| feature.starts_with(name)).map(|(name, _)| name).max() == Some(input)
+        };
+        inputs.sort_by_cached_key(|(input, _)| {
+            scorer.pipeline.schema.features.iter().position(|feature| feature.name.starts_with(input) && of(input, &feature.name))
+        });
+    }
+    let of_tables = || record.tables.iter().flat_map(|table| &table.columns).map(|column| (&column.name, &column.kind));
+    let field = |name: String| {
+        let kind = inputs.iter().map(|(name, kind)| (name, kind)).chain(of_tables()).find(|(known, _)| **known == name);
+        let unknown = if scorer.pipeline.offset.as_ref() == Some(&name) { DataType::Float64 } else { DataType::Utf8 };
+        let kind = kind.and_then(|(_, kind)| types::parse(kind)).unwrap_or(unknown);
+        Field::new(name, kind, true)
+    };
+    let others = scorer.inputs().into_iter().filter(|name| inputs.iter().all(|(input, _)| input != name));
+    Arc::new(Schema::new(inputs.iter().map(|(name, _)| name.clone()).chain(others).map(field).collect::<Vec<_>>()))
+}
+
+impl Entrance {
+    fn new(columns: SchemaRef, passing: Passing) -> Arc<Self> {
+        let needs = columns.fields().iter().filter(|field| passing.needs().contains(field.name())).cloned().collect();
+        let read = columns.fields().iter().map(|field| passing.reads().contains(field.name())).collect();
+        Arc::new(Self { needs, columns: (columns, read), passing })
+    }
+
+    /// The columns that come out.
+    pub fn gives(&self) -> SchemaRef {
+        self.passing.schema()
+    }
+
+    /// Scores rows: one for each, in their order; nulls where the query drops one. Columns that are not needed are not looked at.
+    ///
+    /// # Errors
+    /// Of the kind `Data`: a column is missing, or a value is none of its column's type.
+    pub fn score(&self, given: &Given) -> Result<RecordBatch, Fault> {
+        let (refused, rows) = (|message: String| Fault::new(Kind::Data, message), given.rows());
+        if rows == 0 {
+            return Ok(RecordBatch::new_empty(self.gives()));
+        }
+        let missing: Vec<&str> = self.needs.iter().map(|field| field.name().as_str()).filter(|name| !given.has(name)).collect();
+        if !missing.is_empty() {
+            return Err(refused(format!(
+                "the model reads `{}`, which the rows do not have; write null where a value is not known",
+                missing.join("`, `")
+            )));
+        }
+        let (schema, read) = &self.columns;
+        let column = |(field, is_read): (&FieldRef, &bool)| {
+            is_read.then(|| given.column(field)).flatten().unwrap_or_else(|| Ok(new_null_array(field.data_type(), rows)))
+        };
+        let columns = schema.fields().iter().zip(read).map(column).collect::<Result<_, _>>().map_err(refused)?;
+        let batch =
+            RecordBatch::try_new_with_options(Arc::clone(schema), columns, &RecordBatchOptions::new().with_row_count(Some(rows)));
+        Ok(self.passing.score(&batch.map_err(Fault::internal)?)?)
+    }
+}

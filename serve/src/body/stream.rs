@@ -1,0 +1,74 @@
+//! Arrow's stream of batches, in and out.
+
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
+use arrow::error::ArrowError;
+use arrow::ipc::reader::StreamReader;
+use arrow::ipc::root_as_message;
+use arrow::ipc::writer::StreamWriter;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use sheaf_records::fault::Fault;
+use sheaf_score::columns::Given;
+
+use super::{ARROW, few_enough};
+use crate::refusal::{Refusal, bad};
+
+pub fn arrow(scored: &RecordBatch) -> Result<Response, Fault> {
+    let write = || {
+        let mut writer = StreamWriter::try_new(Vec::new(), &scored.schema())?;
+        writer.write(scored)?;
+        writer.into_inner()
+    };
+    Ok(([(header::CONTENT_TYPE, ARROW)], write().map_err(Fault::internal)?).into_response())
+}
+
+/// The rows of a stream that has at most so many bytes unpacked.
+pub fn of_arrow(bytes: &[u8], most_bytes: usize) -> Result<Given, Refusal> {
+    let wrong = |why: &str| bad(format!("the body is no Arrow stream, or it broke off{why}; pyarrow.ipc.new_stream writes one"));
+    let (rows, unpacked) = claimed(bytes).ok_or_else(|| wrong(""))?;
+    few_enough(rows, 1)?;
+    if unpacked > most_bytes {
+        return Err(Refusal(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("unpacked, the body has more than {most_bytes} bytes (--max-body)"),
+        ));
+    }
+    let read = || -> Result<RecordBatch, ArrowError> {
+        let reader = StreamReader::try_new(bytes, None)?;
+        concat_batches(&reader.schema(), &reader.collect::<Result<Vec<_>, _>>()?)
+    };
+    // The library takes some damage for a fault of its own.
+    let batch = std::panic::catch_unwind(read).map_err(|_| wrong(""))?.map_err(|e| wrong(&format!(": {e}")))?;
+    let mut names = std::collections::BTreeSet::new();
+    match batch.schema_ref().fields().iter().find(|field| !names.insert(field.name())) {
+        Some(field) => Err(bad(format!("column `{}` is given twice", field.name()))),
+        None => Ok(Given::Batch(batch)),
+    }
+}
+
+/// Rows and unpacked bytes that the messages claim; `None` where one reaches beyond the body. The reader allocates what it is
+/// told before it looks.
+fn claimed(mut bytes: &[u8]) -> Option<(usize, usize)> {
+    let (size, mut rows, mut unpacked) = (|n: i64| usize::try_from(n).ok(), 0_usize, 0_usize);
+    while !bytes.is_empty() {
+        let (length, rest) = bytes.strip_prefix(&[0xff; 4]).unwrap_or(bytes).split_first_chunk()?;
+        let (head, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        if head.is_empty() {
+            return rest.is_empty().then_some((rows, unpacked));
+        }
+        let message = root_as_message(head).ok()?;
+        let body;
+        (body, bytes) = rest.split_at_checked(size(message.bodyLength())?)?;
+        rows = rows.checked_add(size(message.header_as_record_batch().map_or(0, |batch| batch.length()))?)?;
+        let Some(batch) = message.header_as_record_batch().or_else(|| message.header_as_dictionary_batch()?.data()) else {
+            continue;
+        };
+        for buffer in batch.buffers()? {
+            let buffer = body.get(size(buffer.offset())?..)?.get(..size(buffer.length())?)?;
+            let packed = batch.compression().and(buffer.first_chunk()).and_then(|length| size(i64::from_le_bytes(*length)));
+            unpacked = unpacked.checked_add(packed.unwrap_or(buffer.len()))?;
+        }
+    }
+    Some((rows, unpacked))
+}

@@ -1,0 +1,75 @@
+//! The JSON of MLflow's scoring server, and plain lists of rows.
+
+use std::collections::BTreeMap;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::FieldRef;
+use serde_json::{Value, json};
+use sheaf_records::fault::Fault;
+use sheaf_score::columns::{Given, values};
+
+use crate::body::{few_enough, of_columns, of_rows};
+use crate::refusal::{Refusal, bad};
+
+const KEYS: [&str; 4] = ["dataframe_split", "dataframe_records", "instances", "inputs"];
+
+/// The rows of a request. Values without names are those that the model `needs`, in their order.
+pub fn rows(mut asked: Value, needs: &[FieldRef]) -> Result<Given, Refusal> {
+    let unnamed = || needs.iter().map(|field| field.name().clone()).collect();
+    if asked["params"].as_object().is_some_and(|params| !params.is_empty()) {
+        return Err(bad("a model takes no `params`"));
+    }
+    let keys: Vec<&str> = KEYS.into_iter().filter(|key| asked.get(key).is_some()).collect();
+    let rows = match keys[..] {
+        [] if asked.is_array() => asked,
+        [key] => asked[key].take(),
+        _ => return Err(bad(format!("send a list of rows, or an object with exactly one of `{}`", KEYS.join("`, `")))),
+    };
+    match rows {
+        Value::Object(mut split) if keys == ["dataframe_split"] => {
+            // A frame that was made of a matrix numbers its columns.
+            let named = split.remove("columns").map(list).filter(|names| !names.iter().enumerate().all(|(at, name)| *name == at));
+            let name = |name: &Value| name.as_str().map_or_else(|| name.to_string(), str::to_owned);
+            let data = split.remove("data").ok_or_else(|| bad("`dataframe_split` has no `data`"))?;
+            of_rows(
+                named.map_or_else(unnamed, |names| names.iter().map(name).collect()),
+                list(data).into_iter().map(list).map(Ok),
+            )
+        }
+        Value::Object(columns) => of_columns(columns.into_iter().map(|(name, values)| (name, list(values)))),
+        Value::Array(rows) if rows.first().is_some_and(Value::is_object) => records(rows),
+        rows => of_rows(unnamed(), list(rows).into_iter().map(list).map(Ok)),
+    }
+}
+
+/// One value is a list of one.
+fn list(value: Value) -> Vec<Value> {
+    if let Value::Array(values) = value { values } else { vec![value] }
+}
+
+/// What only some rows have is missing in the others.
+fn records(rows: Vec<Value>) -> Result<Given, Refusal> {
+    let (count, mut columns) = (rows.len(), BTreeMap::<String, Vec<Value>>::new());
+    for (at, row) in rows.into_iter().enumerate() {
+        let Value::Object(row) = row else { return Err(bad(format!("row {} is no object, as the first one is", at + 1))) };
+        for (name, value) in row {
+            few_enough(count, columns.len())?;
+            columns.entry(name).or_insert_with(|| vec![Value::Null; count])[at] = value;
+        }
+    }
+    of_columns(columns)
+}
+
+/// As MLflow writes a vector, or a frame of several columns.
+pub fn answer(scored: &RecordBatch) -> Result<Value, Fault> {
+    let mut columns = scored.columns().iter().map(values).collect::<Result<Vec<_>, _>>()?;
+    let names = || scored.schema_ref().fields().iter().map(|field| field.name().clone());
+    let mut answer = json!({});
+    answer["predictions"] = match &mut columns[..] {
+        [only] => std::mem::take(only).into(),
+        several => (0..scored.num_rows())
+            .map(|at| names().zip(several.iter_mut().map(|column| column[at].take())).collect::<Value>())
+            .collect(),
+    };
+    Ok(answer)
+}

@@ -1,0 +1,44 @@
+//! Why a request is not answered, in a form that clients of both protocols show.
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+use sheaf_records::fault::{Fault, Kind, short};
+
+#[derive(Debug)]
+pub struct Refusal(pub StatusCode, pub String);
+
+/// The request is wrong.
+pub fn bad(message: impl Into<String>) -> Refusal {
+    Refusal(StatusCode::BAD_REQUEST, message.into())
+}
+
+impl From<Fault> for Refusal {
+    fn from(fault: Fault) -> Self {
+        Self(
+            if fault.kind == Kind::Internal { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::BAD_REQUEST },
+            fault.message,
+        )
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let (status, message) = (self.0, short(self.1));
+        let (code, more) = match status {
+            StatusCode::UNAUTHORIZED => ("UNAUTHENTICATED", Some((header::WWW_AUTHENTICATE, "Bearer"))),
+            StatusCode::FORBIDDEN => ("PERMISSION_DENIED", None),
+            StatusCode::NOT_FOUND => ("RESOURCE_DOES_NOT_EXIST", None),
+            StatusCode::TOO_MANY_REQUESTS => ("REQUEST_LIMIT_EXCEEDED", Some((header::RETRY_AFTER, "1"))),
+            StatusCode::INTERNAL_SERVER_ERROR => {
+                tracing::error!(error = message, "a request failed");
+                ("INTERNAL_ERROR", None)
+            }
+            _ => ("BAD_REQUEST", None),
+        };
+        let mut response =
+            (status, crate::body::json(&json!({"error": message, "error_code": code, "message": message}))).into_response();
+        response.headers_mut().extend(more.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response
+    }
+}

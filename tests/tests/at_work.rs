@@ -1,0 +1,99 @@
+//! A model after `publish`, with real processes. Figures and protocols beside other people's libraries are in `python/tests`.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+#[path = "at_work/cleaning.rs"]
+mod cleaning;
+#[path = "at_work/registry.rs"]
+mod registry;
+#[path = "at_work/story.rs"]
+mod story;
+#[path = "at_work/triggers.rs"]
+mod triggers;
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use serde_json::Value;
+use sheaf_tests::cluster::{LOOK, PATIENCE};
+use sheaf_tests::{Cluster, Setup, write_parts};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
+
+/// A small job over `data/`.
+fn job(name: &str, more: &str) -> String {
+    format!(
+        "version: 1\nname: {name}\ntables: {{rows: data/}}\ncolumns: {{target: label, key: id, ignore: [price, part]}}\nsplit: {{test: 0.3}}\n\
+         train: {{algorithm: gradient_boosting, objective: binary, trees: 3}}\n{more}\n"
+    )
+}
+
+/// One worker, rows in `data/`, and a coordinator that looks often.
+fn cluster(more: &[&str]) -> Cluster {
+    let cluster = Cluster::start(Path::new(PROGRAM), Setup::workers(1).coordinator(&[&["--poll-every", "100ms"], more].concat()));
+    write_parts(&cluster.folder().join("data"), 5, 3000);
+    cluster
+}
+
+/// What the end of a coordinator or a worker makes others say.
+const CRASHES: &[&str] = &["crashing, as", "not in the cluster", " lost", "disconnected", "gave", " failed", "computed alone"];
+
+/// Waits for a condition, and leaves the processor to those who bring it about.
+#[track_caller]
+fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+    let began = std::time::Instant::now();
+    loop {
+        if let Some(value) = condition() {
+            return value;
+        }
+        assert!(began.elapsed() < PATIENCE, "waited for {what}");
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// The words of a command.
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// A webhook on this machine.
+#[derive(Default)]
+struct Hook {
+    url: String,
+    is_down: AtomicBool,
+    refused: AtomicUsize,
+    taken: Mutex<Vec<Value>>,
+}
+
+impl Hook {
+    fn start() -> Arc<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let hook = Arc::new(Self { url: format!("http://{}/s3cret", listener.local_addr().unwrap()), ..Self::default() });
+        let own = Arc::clone(&hook);
+        // A caller may be killed in the middle.
+        std::thread::spawn(move || listener.incoming().flatten().filter_map(|stream| own.take(&stream)).count());
+        hook
+    }
+
+    fn take(&self, mut stream: &TcpStream) -> Option<()> {
+        let mut reader = BufReader::new(stream);
+        let head: Vec<String> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())?;
+        let alert = serde_json::from_reader(reader.take(length)).ok()?;
+        let status = if self.is_down.load(Ordering::SeqCst) {
+            self.refused.fetch_add(1, Ordering::SeqCst);
+            "503 Service Unavailable"
+        } else {
+            self.taken.lock().unwrap().push(alert);
+            "200 OK"
+        };
+        write!(stream, "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").ok()
+    }
+
+    /// The first alert of a kind.
+    fn alert(&self, event: &str) -> Option<Value> {
+        self.taken.lock().unwrap().iter().find(|alert| alert["event"] == event).cloned()
+    }
+}

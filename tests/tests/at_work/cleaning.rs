@@ -1,0 +1,48 @@
+//! Cleaning never takes what a job or a model needs.
+
+use sheaf_tests::cluster::PATIENCE;
+
+use super::{CRASHES, cluster, job, wait_for, words};
+
+const CLEAN: &str = "store clean --store store -o json --min-age";
+
+#[test]
+fn jobs_whose_coordinator_is_away_go_on_and_ended_ones_are_still_shown() {
+    let mut cluster = cluster(&["--running-jobs", "1"]);
+    cluster.announce(CRASHES);
+    cluster.write("job.yaml", &job("m", ""));
+    let first = cluster.submit("job.yaml", &[]);
+    let hash = cluster.wait_model(&first);
+    cluster.kill_worker(1);
+    let (running, queued) = (cluster.submit("job.yaml", &[]), cluster.submit("job.yaml", &[]));
+    cluster.kill_coordinator();
+    cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-journal#3")]);
+    cluster.start_worker(1);
+    cluster.coordinator().wait(PATIENCE);
+    assert_eq!(cluster.run(&words(&format!("{CLEAN} 1ms"))).succeeded().json()["held_by"], running.id);
+    cluster.start_coordinator();
+    assert_eq!([&running, &queued].map(|job| cluster.wait_model(job)), [hash.as_str(); 2]);
+    cluster.until("nothing to be held", |cluster| cluster.run(&words(&format!("{CLEAN} 1ms"))).json()["held_by"].as_null());
+    // An order and a result for each job, one model and its profile.
+    assert_eq!(std::fs::read_dir(cluster.folder().join("store/objects")).unwrap().count(), 8);
+    cluster.kill_coordinator();
+    cluster.start_coordinator();
+    assert_eq!(cluster.model_of(&cluster.show(&first)), hash);
+    cluster.run(&words(&format!("predict {} --store store --table rows=data --to more/out", first.id))).succeeded();
+    cluster.finish();
+}
+
+#[test]
+fn a_document_that_was_removed_is_written_again_by_who_remembers_it() {
+    let cluster = cluster(&[]);
+    cluster.write("kept.yaml", &job("m", ""));
+    cluster.write("published.yaml", &job("m", "publish: {alias: production}"));
+    cluster.run(&words("submit kept.yaml --wait")).succeeded();
+    wait_for("an empty store", || {
+        cluster.run(&words(&format!("{CLEAN} 1ms --keep-jobs 1ms"))).succeeded();
+        (std::fs::read_dir(cluster.folder().join("store/objects")).unwrap().count() == 0).then_some(())
+    });
+    cluster.run(&words("submit published.yaml --wait")).succeeded();
+    cluster.run(&words("predict m@production --store store --table rows=data --to more/out")).succeeded();
+    cluster.finish();
+}

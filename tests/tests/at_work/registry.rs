@@ -1,0 +1,40 @@
+//! Who becomes production, who goes back, and which versions stay.
+
+use serde_json::json;
+use sheaf_tests::{Sheaf, write_parts};
+
+use super::{PROGRAM, job, words};
+
+#[test]
+fn only_a_better_model_is_promoted_and_what_a_rollback_needs_is_kept() {
+    let sheaf = Sheaf::new(PROGRAM);
+    write_parts(&sheaf.folder().join("data"), 5, 6000);
+    sheaf.write("job.yaml", &job("m", "publish: {promote: {metric: log_loss}, export: onnx}"));
+    let ask = |line: &str| sheaf.run(&words(&format!("{line} -o json"))).succeeded().json();
+    for (trees, version, promoted) in [(3, 1, true), (1, 2, false), (8, 3, true), (8, 3, false), (2, 4, false)] {
+        let result = ask(&format!("run job.yaml --set train.trees={trees}"));
+        assert_eq!(
+            (&result["model"]["version"], &result["promotion"]["promoted"]),
+            (&json!(version), &json!(promoted)),
+            "{}",
+            result["promotion"]
+        );
+    }
+    assert_eq!(ask("models show m@production")["parents"], json!([{"model": "m@1", "how": "replaces", "alias": "production"}]));
+    assert!(sheaf.run(&words("models list")).stdout.contains("test auc 0."));
+    for (line, code) in
+        [("rollback m@2", 2), ("rollback m@3", 2), ("promote m@2 latest", 2), ("promote m@9", 3), ("rollback m staging", 3)]
+    {
+        assert_eq!(sheaf.run(&words(&format!("models {line}"))).code, code, "{line}");
+    }
+    let clean = "store clean --keep-versions 1 --keep-jobs 1ms --min-age 1ms";
+    let (foreseen, done) = (ask(&format!("{clean} --dry-run")), ask(clean));
+    assert_eq!((&done["versions"], &done), (&json!(["m@2"]), &foreseen));
+    let count = |folder: &str| std::fs::read_dir(sheaf.folder().join(".sheaf").join(folder)).unwrap().count();
+    // A model and its profile for each of three versions.
+    assert_eq!((count("objects"), count("jobs")), (6, 0));
+    assert_eq!(ask("models promote m@4 production --why asked")["before"], 3);
+    assert_eq!([ask("models rollback m@3 production"), ask("models rollback m")].map(|told| told["version"].clone()), [3, 1]);
+    assert_eq!(ask("models history m@4")[0]["why"], "asked");
+    assert_eq!(ask("predict m@production --table rows=data --to out --monitor on")["monitor"]["rows"], 6000);
+}
