@@ -3,8 +3,9 @@
     pip install mlflow onnx onnxruntime pandas pyarrow psutil
     python measure.py PROGRAM
 
-MLflow serves the same trees as ONNX, with two workers, and gets finished features as JSON; Sheaf gets the rows of the table.
-One row: 5,000 requests one after the other. Batches: 10,000 rows each from two connections. The load runs on the same machine.
+MLflow serves the same trees as ONNX, with two workers, and gets finished features as JSON; Sheaf gets the rows
+of the table. One row: 5,000 requests one after the other. Batches: 10,000 rows each from two connections.
+The load runs on the same machine.
 """
 
 import contextlib
@@ -62,7 +63,8 @@ class Server:
             with ThreadPoolExecutor(2) as pool:
                 list(pool.map(self.ask, [[body] * BATCHES] * 2, [kind] * 2))
             print(
-                f"  {kind}: {rows / (time.perf_counter() - began):,.0f} rows/s, {(self.cpu() - cpu) / rows * 1e6:.1f} CPU s a million"
+                f"  {kind}: {rows / (time.perf_counter() - began):,.0f} rows/s, "
+                f"{(self.cpu() - cpu) / rows * 1e6:.1f} CPU s a million"
             )
         print(f"  {sum(process.memory_info().rss for process in self.processes) / 2**20:.0f} MiB", flush=True)
 

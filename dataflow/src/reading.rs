@@ -8,6 +8,7 @@ use sheaf_job::reading::Rules;
 use sheaf_job::{CsvOptions, DateOrder, Format, Job, Table};
 
 use crate::dataset::{Dataset, Source};
+pub use crate::text::value::fields;
 use crate::types::ColumnSpec;
 
 /// How a table was read.
@@ -78,6 +79,12 @@ impl TextReading {
             points: options.points.clone(),
             dates: options.dates,
         }
+    }
+
+    /// What the values of fields mean.
+    pub fn of_values(&self) -> CsvOptions {
+        let Self { decimal, thousands, points, dates, null, trim: lenient, .. } = self.clone();
+        CsvOptions { decimal, thousands, points, dates, null, lenient, ..CsvOptions::default() }
     }
 
     /// The options of another file that is written alike, beside those that the job gives. How its fields stand is found out anew

@@ -8,7 +8,7 @@ mod layout;
 mod order;
 mod packing;
 mod strangers;
-mod value;
+pub(crate) mod value;
 
 use std::sync::Arc;
 

@@ -54,10 +54,14 @@ class Case(unittest.TestCase):
     @contextlib.contextmanager
     def served(self, line):
         """The address of a server, which must end in good order."""
-        command = [PROGRAM, "serve", "--listen", "127.0.0.1:0", "--follow-every", "20ms", *line.split()]
-        with subprocess.Popen(command, cwd=self.folder, stdout=subprocess.PIPE, text=True) as server:
+        command = [PROGRAM, "serve", "--listen", "127.0.0.1:0", "--follow-every", "100ms", *line.split()]
+        log = self.folder / "serve.log"
+        with (
+            log.open("w") as lines,
+            subprocess.Popen(command, cwd=self.folder, stdout=subprocess.PIPE, stderr=lines, text=True) as server,
+        ):
             try:
                 yield next(said.split()[-1] for said in server.stdout if said.startswith("listening on"))
             finally:
                 server.terminate()
-        self.assertEqual(server.returncode, 0)
+        self.assertEqual(server.returncode, 0, log.read_text())

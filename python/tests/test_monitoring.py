@@ -1,4 +1,4 @@
-"""Figures of a model at work beside those of SciPy, scikit-learn and Fairlearn, and how often it cries out for nothing."""
+"""Figures beside those of SciPy, scikit-learn and Fairlearn, and how often it cries out for nothing."""
 
 import numpy as np
 import pandas as pd

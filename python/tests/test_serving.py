@@ -48,6 +48,10 @@ class Serving(Case):
         cls.sheaf(f"predict {model} --table rows=m.parquet --to {model} --workers 2")
         return pd.read_parquet(cls.folder / model).sort_values("id").drop(columns="id").to_dict("list")
 
+    def setUp(self):
+        # A difference of thousands of lines takes hours to be found.
+        self.addTypeEqualityFunc(dict, lambda a, b, msg=None: self.assertTrue(a == b, f"{a!s:.300}\n{b!s:.300}"))
+
     def post(self, url, body, status=200, **more):
         answer = requests.post(url, data=body if isinstance(body, bytes) else json.dumps(body), timeout=120, **more)
         self.assertEqual(answer.status_code, status, answer.text[:500])
@@ -56,7 +60,7 @@ class Serving(Case):
     def frame(self, answer):
         if answer.headers["Content-Type"] == ARROW["Content-Type"]:
             return pa.ipc.open_stream(answer.content).read_all().to_pydict()
-        return pd.DataFrame(answer.json()["predictions"]).to_dict("list")
+        return pd.DataFrame(answer.json()["predictions"]).rename(columns={0: "prediction"}).to_dict("list")
 
     def test_every_form_gives_the_bits_of_predict(self):
         with self.served("m@1 m@2") as url:
@@ -136,6 +140,25 @@ class Serving(Case):
                 self.post(f"{url}/invocations", [ROW], 400).json()["message"], "does not go row by row.*`above`"
             )
             self.post(f"{url}/invocations", [{"above": 1.5}])
+            # Callers would have to send other rows.
+            self.train("whole", ROWS, train=TREES, **JOB)
+            until(lambda: "change the callers" in (self.folder / "serve.log").read_text())
+            self.assertEqual(self.post(f"{url}/invocations", [{"above": 1.5}]).headers["sheaf-model"], "whole@1")
+
+    def test_text_is_read_as_in_training_and_needs_no_label(self):
+        written = {"sep": ";", "decimal": ",", "na_rep": "-999", "date_format": "%d.%m.%Y %H:%M", "index": False}
+        ROWS.to_csv(self.folder / "swiss.csv", **written)
+        ROWS.assign(bad=None).to_csv(self.folder / "later.csv", **written)
+        tables = {"rows": {"path": "swiss.csv", "csv": {"null": "-999", "decimal": ","}}}
+        labelled = JOB | {"prepare": JOB["prepare"] + " WHERE bad IS NOT NULL"}
+        self.write("swiss", tables=tables, train=TREES, publish={"model": "swiss"}, **labelled)
+        self.sheaf("run swiss.yaml")
+        with self.served("swiss") as url:
+            answer = self.post(
+                f"{url}/invocations", NEW.to_csv(**written).encode(), headers={"Content-Type": "text/csv"}
+            )
+        self.assertEqual(self.frame(answer), self.predicted("swiss"))
+        self.assertEqual(self.ask("monitor swiss --table rows=later.csv")["monitor"]["rows"], len(ROWS))
 
     def test_wrong_requests_say_what_and_where(self):
         whole = stream(NEW[:5])

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use sheaf_dataflow::stores::{Dated, is_remote};
 
-use crate::fault::Fault;
+use crate::fault::{Fault, Kind};
 use crate::needs::{NEEDS, Needs, RUNNING, Running, SIGN_HOLDS, SIGNS};
 use crate::registry::{Record, Registry, before, version_file};
 use crate::shelf::Shelf;
+use crate::trigger::Template;
 use crate::{observation, retry};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -64,8 +65,15 @@ pub async fn clean(registry: &Registry, keep: &Retention) -> Result<Cleaned, Fau
     let (needed, in_use, cleaned) = Default::default();
     let horizon_ms = now_ms - keep.min_age.as_millis() as i64;
     let mut cleaner = Cleaner { registry, shelf: registry.shelf(), keep, now_ms, horizon_ms, needed, in_use, cleaned };
+    cleaner.triggers().await?;
     // Jobs before models: one that ends meanwhile has published by then.
-    for (job, files) in by_folder(cleaner.shelf.list("jobs").await?) {
+    let mut jobs = by_folder(cleaner.shelf.list("jobs").await?);
+    // What else lies there is somebody else's.
+    jobs.retain(|job, _| ulid::Ulid::from_string(job).is_ok() || job.starts_with("import-"));
+    if let Some(job) = keep.abandoned.iter().find(|job| !jobs.contains_key(*job)) {
+        return Err(Fault::new(Kind::Job, format!("the store has no job {job}; write its whole id")));
+    }
+    for (job, files) in jobs {
         cleaner.job(&job, &files).await?;
     }
     for (name, files) in by_folder(cleaner.shelf.list("models").await?) {
@@ -85,7 +93,7 @@ struct Cleaner<'a> {
     horizon_ms: i64,
     /// Hashes that what stays names.
     needed: BTreeSet<String>,
-    /// Those that jobs name which have not ended.
+    /// Those that jobs name which have not ended, and the references in the jobs of triggers.
     in_use: BTreeSet<String>,
     cleaned: Cleaned,
 }
@@ -101,6 +109,16 @@ impl Cleaner<'_> {
         if self.keep.dry_run { Ok(()) } else { self.shelf.remove(&format!("{folder}/{}", file.name)).await }
     }
 
+    async fn triggers(&mut self) -> Result<(), Fault> {
+        for file in self.shelf.list("triggers").await?.iter().filter(|file| file.name.contains("/job-")) {
+            let Some(template) = self.shelf.read::<Template>(&format!("triggers/{}", file.name)).await? else { continue };
+            let job = template.job(crate::now_ns()).map_err(Fault::internal)?;
+            let named = job.model.iter().chain(job.evaluate.baselines()).map(String::as_str).chain(job.warm_start());
+            self.in_use.extend(named.map(str::to_owned));
+        }
+        Ok(())
+    }
+
     async fn job(&mut self, job: &String, files: &[Dated]) -> Result<(), Fault> {
         let folder = format!("jobs/{job}");
         // In this order: a job names its result before it stops running.
@@ -112,7 +130,8 @@ impl Cleaner<'_> {
             && files.iter().any(|file| file.name != "published.json")
             && !self.is_older(files, DAY * REMEMBERED_DAYS);
         let is_open = !is_given_up && (running.is_some() || is_unknown || needs.as_ref().is_some_and(|needs| !needs.ended));
-        if !is_open && (is_given_up || self.keep.jobs.is_some_and(|age| self.is_older(files, age))) {
+        if !is_open && !self.in_use.contains(job) && (is_given_up || self.keep.jobs.is_some_and(|age| self.is_older(files, age)))
+        {
             // Its needs go last: a folder without them is one of an older program.
             for file in files.iter().filter(|file| file.name != NEEDS).chain(files.iter().filter(|file| file.name == NEEDS)) {
                 self.remove(&folder, file).await?;
@@ -153,7 +172,12 @@ impl Cleaner<'_> {
             let Some(record) = self.shelf.read::<Record>(&version_file(name, version)).await? else { continue };
             let is_old = self.keep.versions.is_some_and(|most| rank >= most.max(1));
             let file = files.iter().find(|file| format!("{folder}/{}", file.name) == version_file(name, version));
-            if let Some(file) = file.filter(|_| is_old && !kept.contains(&version) && !self.in_use.contains(&record.artifact)) {
+            if let Some(file) = file.filter(|_| {
+                is_old
+                    && !kept.contains(&version)
+                    && !self.in_use.contains(&record.artifact)
+                    && !self.in_use.contains(&record.pinned())
+            }) {
                 let aliases = self.registry.aliases(name).await?;
                 if !aliases.values().any(|named| *named == version) {
                     self.remove(&folder, file).await?;
@@ -199,6 +223,7 @@ impl Cleaner<'_> {
         let mut unneeded = self.shelf.list("objects").await?;
         let is_unneeded = |hash: &str| hashes(hash.as_bytes()) == [hash] && !self.needed.contains(hash);
         unneeded.retain(|file| file.written_ms < self.horizon_ms && file.name.strip_suffix(".json").is_some_and(is_unneeded));
+        let mut unneeded = self.without_old_orders(unneeded).await?;
         while let Some(file) = unneeded.pop_if(|_| self.keep.dry_run) {
             self.remove("objects", &file).await?;
         }
@@ -210,6 +235,21 @@ impl Cleaner<'_> {
             self.shelf.remove(&sign).await.and(removed)?;
         }
         Ok(())
+    }
+
+    /// A job that an older program has accepted may still wait in its log, and has nothing in the store but its order. Such an
+    /// order has no `cause`. It stays, with what it names.
+    async fn without_old_orders(&mut self, mut unneeded: Vec<Dated>) -> Result<Vec<Dated>, Fault> {
+        for file in &unneeded {
+            let bytes = self.shelf.bytes(&format!("objects/{}", file.name)).await?.unwrap_or_default();
+            if bytes.starts_with(b"{\"order\":")
+                && serde_json::from_slice(&bytes).is_ok_and(|order: serde_json::Value| order.get("cause").is_none())
+            {
+                self.needed.extend(hashes(&bytes).into_iter().chain([file.name.replace(".json", "")]));
+            }
+        }
+        unneeded.retain(|file| !self.needed.contains(file.name.trim_end_matches(".json")));
+        Ok(unneeded)
     }
 
     async fn under_sign(&mut self, unneeded: &mut Vec<Dated>) -> Result<(), Fault> {

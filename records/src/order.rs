@@ -118,6 +118,9 @@ impl Existing {
     pub fn new(job: &Job, reference: &str, record: &Record) -> Self {
         let model = ModelId::of(reference, record);
         let (monitors, mut job) = (job.monitor.is_some() && job.predict.is_none(), with_model(job, &record.remembered_job()));
+        if monitors {
+            job.prepare = sheaf_dataflow::sql::at_work::before_labels(&job);
+        }
         if monitors && job.evaluate == Evaluate::default() {
             let Evaluate { metrics, own, .. } = record.job.evaluate.clone();
             job.evaluate = Evaluate { metrics, own, ..Evaluate::default() };

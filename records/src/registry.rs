@@ -154,7 +154,7 @@ impl From<RegistryError> for Fault {
     fn from(error: RegistryError) -> Self {
         match error {
             RegistryError::Store(fault) => fault,
-            other => sheaf_job::JobError::at("model", other.to_string()).into(),
+            other => Fault::new(crate::fault::Kind::Job, other.to_string()),
         }
     }
 }

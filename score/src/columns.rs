@@ -10,7 +10,8 @@ use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type};
 use arrow::error::ArrowError;
 use serde_json::Value;
-use sheaf_dataflow::types;
+use sheaf_dataflow::{reading, types};
+use sheaf_job::CsvOptions;
 use sheaf_records::fault::Fault;
 
 /// Floats up to here hold every whole number.
@@ -22,6 +23,8 @@ const SHOWN: usize = 60;
 pub enum Given {
     /// Values by column, equally many in each.
     Values(BTreeMap<String, Vec<Value>>),
+    /// The same of delimited text: texts, which mean what they meant in the files of training.
+    Fields(BTreeMap<String, Vec<Value>>),
     /// A batch.
     Batch(RecordBatch),
 }
@@ -30,23 +33,27 @@ impl Given {
     /// How many.
     pub fn rows(&self) -> usize {
         match self {
-            Given::Values(columns) => columns.values().next().map_or(0, Vec::len),
+            Given::Values(columns) | Given::Fields(columns) => columns.values().next().map_or(0, Vec::len),
             Given::Batch(batch) => batch.num_rows(),
         }
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
         match self {
-            Given::Values(columns) => columns.contains_key(name),
+            Given::Values(columns) | Given::Fields(columns) => columns.contains_key(name),
             Given::Batch(batch) => batch.column_by_name(name).is_some(),
         }
     }
 
     /// The column of a field in its type, if it is there.
-    pub(crate) fn column(&self, field: &Field) -> Option<Result<ArrayRef, String>> {
+    pub(crate) fn column(&self, field: &Field, text: &CsvOptions) -> Option<Result<ArrayRef, String>> {
         let (name, to) = (field.name(), field.data_type());
         let column = match self {
             Given::Values(columns) => of_values(columns.get(name)?, to),
+            Given::Fields(columns) => {
+                let texts: ArrayRef = Arc::new(columns.get(name)?.iter().map(Value::as_str).collect::<StringArray>());
+                reading::fields(&texts, name, to, text)
+            }
             Given::Batch(batch) => of_array(batch.column_by_name(name)?, to),
         };
         Some(column.map_err(|why| format!("column `{name}`, which the model knows as {}: {why}", types::name(to))))

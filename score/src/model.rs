@@ -4,10 +4,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use sheaf_dataflow::reading::TextReading;
 use sheaf_dataflow::score::{Passing, Scorer};
+use sheaf_dataflow::sql::at_work::before_labels;
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::types;
-use sheaf_job::Job;
+use sheaf_job::{CsvOptions, Job};
 use sheaf_learn::drift::Tally;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::{Fault, Kind};
@@ -41,6 +43,7 @@ pub struct Entrance {
     pub needs: Vec<FieldRef>,
     /// All that are planned with, and whether one is looked at.
     columns: (SchemaRef, Vec<bool>),
+    text: CsvOptions,
     passing: Passing,
 }
 
@@ -59,7 +62,7 @@ impl Opened {
         let scorer = Scorer { watch, ..Scorer::new(artifact.pipeline, artifact.model) };
         let columns = prepared_columns(&record, &scorer);
         let passing = Passing::prepared(&scorer, &columns, &stores.session(now_ns))?.counting(tally);
-        let prepared = Entrance::new(columns, passing);
+        let prepared = Entrance::new(columns, None, passing);
         let asks_time = record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
             let sql = sql.to_lowercase();
             sql.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "now" | "current" | "today"))
@@ -67,6 +70,16 @@ impl Opened {
         let mut opened = Self { record, watched, prepared, table: Err(String::new()), asks_time, scorer, stores };
         opened.table = opened.plan(now_ns).await.map(|entrance| Mutex::new((now_ns, entrance)));
         Ok(opened)
+    }
+
+    /// Whether callers would have to prepare rows for one of the two and not for the other. Columns may have the same names
+    /// before and after that, so that nobody would notice.
+    pub fn takes_other_rows_than(&self, other: &Opened) -> bool {
+        let leaves_sql = |opened: &Opened| {
+            let job = &opened.record.job;
+            opened.table.is_err() && (job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some()))
+        };
+        (leaves_sql(self) && other.table.is_ok()) || (leaves_sql(other) && self.table.is_ok())
     }
 
     /// Why it takes prepared rows only.
@@ -90,11 +103,12 @@ impl Opened {
     async fn plan(&self, now_ns: i64) -> Result<Arc<Entrance>, String> {
         let read = match &self.record.tables[..] {
             [read] => read,
-            [] => return Err("its record names no table".to_owned()),
+            [] => return Err("it was imported, or trained by version 0.1".to_owned()),
             several => return Err(format!("its query reads {} tables", several.len())),
         };
         let mut job: Job = scoring(&self.record.remembered_job());
         job.tables.retain(|table| table.sql.is_some() || table.name == read.name);
+        job.prepare = before_labels(&job);
         job.params.remove("now");
         pin_now(&mut job, now_ns);
         let fields = read.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
@@ -102,7 +116,7 @@ impl Opened {
         let planned =
             Passing::of_table(&self.scorer, &job, &columns, &self.stores.session(now_ns), now_ns).await.map_err(Fault::from);
         let passing = planned.map_err(|fault| fault.errors.into_iter().next().map_or(fault.message, |error| error.message))?;
-        Ok(Entrance::new(columns, passing.counting(self.watched.as_ref().map(|(_, tally)| Arc::clone(tally)))))
+        Ok(Entrance::new(columns, read.csv.as_ref(), passing.counting(self.watched.as_ref().map(|(_, tally)| Arc::clone(tally)))))
     }
 }
 
@@ -130,10 +144,11 @@ fn prepared_columns(record: &Record, scorer: &Scorer) -> SchemaRef {
 }
 
 impl Entrance {
-    fn new(columns: SchemaRef, passing: Passing) -> Arc<Self> {
+    fn new(columns: SchemaRef, text: Option<&TextReading>, passing: Passing) -> Arc<Self> {
+        let text = text.map_or_else(|| CsvOptions { lenient: true, ..CsvOptions::default() }, TextReading::of_values);
         let needs = columns.fields().iter().filter(|field| passing.needs().contains(field.name())).cloned().collect();
         let read = columns.fields().iter().map(|field| passing.reads().contains(field.name())).collect();
-        Arc::new(Self { needs, columns: (columns, read), passing })
+        Arc::new(Self { needs, columns: (columns, read), text, passing })
     }
 
     /// The columns that come out.
@@ -159,7 +174,10 @@ impl Entrance {
         }
         let (schema, read) = &self.columns;
         let column = |(field, is_read): (&FieldRef, &bool)| {
-            is_read.then(|| given.column(field)).flatten().unwrap_or_else(|| Ok(new_null_array(field.data_type(), rows)))
+            is_read
+                .then(|| given.column(field, &self.text))
+                .flatten()
+                .unwrap_or_else(|| Ok(new_null_array(field.data_type(), rows)))
         };
         let columns = schema.fields().iter().zip(read).map(column).collect::<Result<_, _>>().map_err(refused)?;
         let batch =

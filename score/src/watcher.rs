@@ -42,7 +42,7 @@ impl Watcher {
         let model = record.pinned();
         let profile = record.training_profile.as_ref().ok_or_else(|| {
             let error = JobError::at("monitor", format!("nothing is known of the rows that {model} was trained on"));
-            error.hint("a model that is trained here keeps their profile; `sheaf models compare` measures any model")
+            error.hint("it was imported, or trained by version 0.1: train it again; `sheaf models compare` measures any model")
         })?;
         let profile: TrainingProfile = registry.documents().get(profile).await?;
         let monitor = monitor.cloned().unwrap_or_default().or_usual();

@@ -112,12 +112,18 @@ pub fn of_rows(names: Vec<String>, rows: impl IntoIterator<Item = Result<Vec<Val
     of_columns(names.into_iter().zip(columns))
 }
 
-/// RFC 4180 in UTF-8, with a header; an empty field is missing.
+/// RFC 4180 in UTF-8, with a header that shows the delimiter; an empty field is missing.
 pub fn of_csv(bytes: &[u8]) -> Result<Given, Refusal> {
-    let (mut reader, wrong) = (csv::Reader::from_reader(bytes), |e: csv::Error| bad(e.to_string()));
+    let header = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let delimiter = b"|\t;,".iter().copied().max_by_key(|sign| header.split(|byte| byte == sign).count()).unwrap_or(b',');
+    let (mut reader, wrong) =
+        (csv::ReaderBuilder::new().delimiter(delimiter).from_reader(bytes), |e: csv::Error| bad(e.to_string()));
     let names = reader.headers().map_err(wrong)?.iter().map(|name| name.trim().to_owned()).collect();
     let value = |field: &str| Value::from((!field.is_empty()).then_some(field));
-    of_rows(names, reader.records().map(|row| Ok(row.map_err(wrong)?.iter().map(value).collect())))
+    Ok(match of_rows(names, reader.records().map(|row| Ok(row.map_err(wrong)?.iter().map(value).collect())))? {
+        Given::Values(columns) => Given::Fields(columns),
+        other => other,
+    })
 }
 
 #[cfg(test)]

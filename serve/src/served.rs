@@ -87,6 +87,12 @@ impl Served {
             return Ok(None);
         }
         let opened = Opened::open(&site.registry, site.registry.resolve(&self.reference).await?, site.options.monitor).await?;
+        if self.current().takes_other_rows_than(&opened) {
+            let new = opened.record.pinned();
+            return Err(Fault::internal(format!(
+                "of {new} and the version before only one takes prepared rows: change the callers, and start the server again"
+            )));
+        }
         let old = std::mem::replace(&mut *self.current.write().unwrap_or_else(PoisonError::into_inner), Arc::new(opened));
         info!("{}", self.described());
         Ok(Some(old))

@@ -23,6 +23,11 @@ pub async fn promote(args: AliasArgs) -> Result<Exit, Failure> {
 pub async fn rollback(args: AliasArgs) -> Result<Exit, Failure> {
     let (registry, name, alias) = (models::registry(&args.of.store)?, name_of(&args.of.model), &args.alias);
     let now = registry.resolve(&format!("{name}@{alias}")).await?.version;
+    if let Some((_, other)) = args.of.model.split_once('@').filter(|(_, word)| word != alias && word.parse::<u32>().is_err()) {
+        return Err(Failure::usage(format!(
+            "`{other}` is no version to go back to\n  hint: `sheaf models rollback {name} {other}` takes that alias back"
+        )));
+    }
     let earlier = before(&registry.history(name).await?, alias);
     let wanted = match earlier.last() {
         None => {

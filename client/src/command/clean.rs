@@ -11,6 +11,9 @@ use crate::render::{facts, format};
 
 /// Cleans the store, and says what went.
 pub async fn clean(CleanArgs { keep, min_age, abandoned, dry_run, store, output }: CleanArgs) -> Result<Exit, Failure> {
+    if !store.store.contains("://") && !std::path::Path::new(&store.store).is_dir() {
+        return Err(Failure::new(Exit::NotFound, format!("there is no store at {}; --store names it", store.store)));
+    }
     let retention = Retention { min_age, abandoned, dry_run, ..keep.retention().unwrap_or_default() };
     let cleaned = clean::clean(&models::registry(&store)?, &retention).await?;
     show(output, &json!(cleaned), |_, look| {
@@ -21,7 +24,8 @@ pub async fn clean(CleanArgs { keep, min_age, abandoned, dry_run, store, output 
             ("kept", cleaned.held_by.as_ref().map(held)),
         ];
         let lines: Vec<_> = lines.into_iter().filter_map(|(name, said)| Some((name.to_owned(), said?))).collect();
+        let files = if cleaned.files == 1 { "file" } else { "files" };
         let verb = if dry_run { "would remove" } else { "removed" };
-        format!("{verb} {} files, {}\n{}", format::count(cleaned.files), format::bytes(cleaned.bytes), facts(&lines, look))
+        format!("{verb} {} {files}, {}\n{}", format::count(cleaned.files), format::bytes(cleaned.bytes), facts(&lines, look))
     })
 }

@@ -72,8 +72,11 @@ pub(super) fn seen(result: &Value, look: &Look) -> Option<String> {
     let mut lines: String = broken(seen).take(LINES).map(|limit| line(Mark::Bad, verdict(seen, limit))).collect();
     lines.extend(list(seen, "notes").iter().take(LINES).map(|note| line(Mark::Warn, shown(note))));
     let judged = list(seen, "limits").len();
-    lines
-        .extend((judged > 0).then(|| line(Mark::Good, format!("{} of {judged} limits are kept", judged - broken(seen).count()))));
+    let kept = judged - broken(seen).count();
+    lines.extend(
+        (kept > 0)
+            .then(|| line(Mark::Good, format!("{} kept: {kept}", if kept == judged { "all are" } else { "others that are" }))),
+    );
     Some(
         figures(seen)
             .iter()
@@ -89,6 +92,7 @@ pub fn observations(all: &Value) -> Sheet {
     let row = |seen: &Value| {
         let mut names: Vec<String> = broken(seen).take(NAMED).map(|limit| shown(&limit["name"])).collect();
         names.extend(broken(seen).nth(NAMED).map(|_| format!("{} more", broken(seen).count() - NAMED)));
+        names.extend(list(seen, "limits").is_empty().then(|| "(not judged)".to_owned()));
         let most =
             drifted(seen).first().map(|(column, figures)| format!("{column} {}", shown(&figures["psi"]))).unwrap_or_default();
         vec![

@@ -20,6 +20,10 @@ const SEGMENTS: [&str; 3] = ["train", "validation", "test"];
 
 /// A job's result: one text with every section that the object has something for. Ends with a line break.
 pub fn job_result(result: &Value, look: &Look) -> String {
+    if result["monitor"]["source"] == "monitor" {
+        let sections = [headline, metrics, findings::closer, checks::checks, warnings, super::at_work::seen, next];
+        return sections.iter().filter_map(|section| section(result, look)).collect::<Vec<_>>().join("\n");
+    }
     let sections = [
         headline(result, look),
         findings::leaderboard(result).map(|sheet| sheet.text(look)),

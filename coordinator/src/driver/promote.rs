@@ -1,10 +1,13 @@
 //! The aliases of a model that was just published: one that it gets in any case, and one that it has to win.
 
 use serde_json::{Value, json};
+use sheaf_dataflow::sql::at_work::made_otherwise;
 use sheaf_job::{Contest, Job};
 use sheaf_learn::metrics::intervals::Difference;
+use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::Fault;
-use sheaf_records::registry::Reason;
+use sheaf_records::order::ModelId;
+use sheaf_records::registry::{Reason, Registry};
 
 use super::Driver;
 use super::scrutiny::Scrutiny;
@@ -27,7 +30,10 @@ pub async fn aliases(driver: &Driver, job: &Job, (name, version): (&str, u32), s
     let (mut promoted, mut why) = match rival {
         None => (true, format!("there was no {alias} yet")),
         Some(rival) if rival.model.version == Some(version) => (false, format!("it is {alias} already")),
-        Some(rival) => judge(contest, difference, &rival.model.pinned()),
+        Some(rival) => match barred(registry, job, (name, version, alias), &rival.model).await? {
+            Some(why) => (false, format!("{why}; a person decides, by `sheaf models promote`")),
+            None => judge(contest, difference, &rival.model.pinned()),
+        },
     };
     let instead_of = Some(rival.and_then(|rival| rival.model.version));
     if promoted && !registry.set_alias(name, alias, version, &Reason { instead_of, ..reason(&why) }).await? {
@@ -36,6 +42,28 @@ pub async fn aliases(driver: &Driver, job: &Job, (name, version): (&str, u32), s
     let text = format!("{name}@{version} is {}promoted to {alias}: {why}", if promoted { "" } else { "not " });
     let rival = rival.map(|rival| rival.model.pinned());
     Ok(json!({"alias": alias, "promoted": promoted, "rival": rival, "metric": metric, "difference": difference, "text": text}))
+}
+
+/// Why no gain would count: somebody has taken this version back, or the rival was measured by columns that it does not know.
+async fn barred(
+    registry: &Registry,
+    job: &Job,
+    (name, version, alias): (&str, u32, &str),
+    rival: &ModelId,
+) -> Result<Option<String>, Fault> {
+    let history = registry.history(name).await?;
+    let taken_back =
+        history.iter().find(|change| change.alias == alias && change.reason.rollback && change.before == Some(version));
+    if let Some(change) = taken_back {
+        return Ok(Some(format!("{} has rolled it back at {}", change.reason.by, change.at)));
+    }
+    let record = registry.resolve(&rival.pinned()).await?;
+    let inputs = Artifact::load(&registry.documents(), &rival.artifact, &rival.sha256).await?.pipeline.inputs;
+    let other = made_otherwise(&record.job, job, inputs.iter().map(|(column, _)| column).chain(&record.job.columns.target));
+    let other = other.filter(|_| record.imported.is_none());
+    Ok(other.map(|column| {
+        format!("the SQL that makes `{column}` is not that of {}, which these rows may not do justice", rival.pinned())
+    }))
 }
 
 /// Whether the new model less its rival is a gain for certain, and that in words.

@@ -47,11 +47,19 @@ pub struct Look<'a> {
     pub folder: String,
 }
 
+/// Observations among which a new trigger looks for the last one of its model.
+const RECENT: u64 = 32;
+
 /// Names, sizes and times of files.
 type Listing = BTreeSet<(String, u64, i64)>;
 
 fn wrong(message: String) -> Fault {
     Fault::new(Kind::Job, message)
+}
+
+/// Whether a part of a path is one that tools hide, or have not finished.
+pub fn is_hidden(part: &str) -> bool {
+    (part.starts_with(['.', '_']) && part != "_delta_log") || part.ends_with(".tmp") || part.ends_with(".part")
 }
 
 fn came(now_ms: i64, what: String) -> Option<Came> {
@@ -77,8 +85,16 @@ impl Look<'_> {
             }
             Cause::Job { .. } => cursor.ended.0 = now(),
             Cause::Limit { model, .. } => {
-                self.context.registry.resolve(model).await?;
-                cursor.observed = History::of(self.context.registry.shelf(), name_of(model)).last().await?.saturating_sub(1);
+                let current = self.context.registry.resolve(model).await?.pinned();
+                let history = History::of(self.context.registry.shelf(), name_of(model));
+                let last = history.last().await?;
+                cursor.observed = last;
+                for number in (last.saturating_sub(RECENT)..last).rev() {
+                    if history.get(number + 1).await?.is_some_and(|seen| seen.model == current && !seen.limits.is_empty()) {
+                        cursor.observed = number;
+                        break;
+                    }
+                }
             }
         }
         Ok(cursor)
@@ -99,9 +115,6 @@ impl Look<'_> {
 
     /// The files of a folder but those that tools hide or have not finished, and a name for the list.
     async fn listing(&self, folder: &str) -> Result<(String, Listing), Fault> {
-        let is_hidden = |part: &str| {
-            (part.starts_with(['.', '_']) && part != "_delta_log") || part.ends_with(".tmp") || part.ends_with(".part")
-        };
         let files = retry::store(|| self.context.stores.list_dated(folder)).await?.into_iter();
         let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
         let listing: Listing = files.map(|file| (file.name, file.bytes, file.written_ms)).collect();

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_cluster::durable::{JobState, Outcome};
 use sheaf_cluster::id::JobId;
+use sheaf_job::Job;
 use sheaf_job::file::is_registry_name;
 use sheaf_records::alert::Alert;
 use sheaf_records::fault::{Fault, Kind};
@@ -16,7 +17,7 @@ use sheaf_records::{now_ns, written_time};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
-use super::causes::{Cursor, Look};
+use super::causes::{Cursor, Look, is_hidden};
 use super::{DutyOptions, alerts, kept};
 use crate::context::{Context, Spec};
 use crate::crash;
@@ -68,7 +69,9 @@ impl Triggers {
         let _turn = self.turn.lock().await;
         let mut others = kept::all::<State>(&self.context, PREFIX).await?;
         let old = others.remove(&trigger.name);
-        let job_name = template.job(now_ns()).map_err(|why| Fault::new(Kind::Job, why))?.name;
+        let job = template.job(now_ns()).map_err(|why| Fault::new(Kind::Job, why))?;
+        self.check_writes(&trigger, &job)?;
+        let job_name = job.name;
         check(&trigger, &job_name, &others.into_values().collect::<Vec<_>>()).map_err(|why| Fault::new(Kind::Job, why))?;
         let id = old.as_ref().map_or_else(|| ulid::Ulid::new().to_string(), |old| old.id.clone());
         let cursor = match old.as_ref().filter(|old| old.standing.trigger.cause == trigger.cause) {
@@ -82,6 +85,22 @@ impl Triggers {
         let state = State { id, template: file, job_name, cursor, standing };
         self.commit(old.as_ref(), &state, None).await?;
         Ok(state.standing)
+    }
+
+    /// A job that writes where its trigger looks would start itself.
+    fn check_writes(&self, trigger: &Trigger, job: &Job) -> Result<(), Fault> {
+        let Cause::Files { folder, .. } = &trigger.cause else { return Ok(()) };
+        let whole = |place: &str| self.context.stores.canonical(place).map(|place| format!("{}/", place.trim_end_matches('/')));
+        let written = job.predict.iter().map(|section| &section.to).chain(&job.write.prepared).chain(&job.write.features);
+        for place in written.chain([&self.context.base]) {
+            if whole(place)?.strip_prefix(&whole(folder)?).is_some_and(|below| !below.split('/').any(is_hidden)) {
+                return Err(Fault::new(
+                    Kind::Job,
+                    format!("the job writes to {place}, and would start itself without end; look at a folder beside that"),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Removes one; false where there is none.

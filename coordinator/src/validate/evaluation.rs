@@ -41,8 +41,12 @@ pub async fn check(sources: &Sources<'_>, job: &Job, task: Task, planned: &Plann
         let compiled = View::scoring(&artifact.pipeline).compile(planned.schema.clone(), &sources.stores.session(planned.now_ns));
         let other_task = (artifact.model.task() != task).then(|| format!("its task is {}", artifact.model.task().name()));
         if let Some(why) = other_task.or_else(|| compiled.err().map(|error| Fault::from(error).message)) {
-            let error = JobError::at("evaluate.limits", format!("{} cannot be measured over these rows: {why}", model.pinned()));
-            errors.push(error.hint("keep its columns in `prepare`, under `columns.ignore`, or set the limit by a number"));
+            let (place, instead) = match evaluate.contest.as_ref().is_some_and(|contest| contest.alias == *name) {
+                true => ("publish.promote", "leave `promote` out this once"),
+                false => ("evaluate.limits", "set the limit by a number"),
+            };
+            let error = JobError::at(place, format!("{} cannot be measured over these rows: {why}", model.pinned()));
+            errors.push(error.hint(format!("keep its columns in `prepare`, under `columns.ignore`, or {instead}")));
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(Fault::job(errors)) }

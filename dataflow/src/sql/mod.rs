@@ -2,6 +2,7 @@
 //! alone. [`plan`] is the only way from a text to a plan; views are inlined, parameters are values, the clock stands still.
 //! It never reads a row.
 
+pub mod at_work;
 mod catalog;
 mod division;
 mod elsewhere;

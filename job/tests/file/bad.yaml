@@ -85,7 +85,7 @@ error: unknown key `banana`
   |
 4 | banana: 1
   | ^^^^^^
-  = help: a job takes: version, name, seed, params, model, tables, history, prepare, columns, checks, split, features, train, tune, evaluate, publish, predict, write
+  = help: a job takes: version, name, seed, params, model, tables, history, prepare, columns, checks, split, features, train, tune, evaluate, monitor, publish, predict, write
 
 === duplicate key
 ...
@@ -117,6 +117,40 @@ monitor:
   false_alarms: 5
   webhook: https://hooks.example/x
 >>>
+error: `pis` is not a metric of `drift`
+ --> job.yaml:7:20
+  |
+7 |   drift: [{metric: pis, max: 0.2}, {metric: ks}]
+  |                    ^^^
+  = help: did you mean `psi`?
+
+error: `monitor.drift[1]` has no bound
+ --> job.yaml:7:36
+  |
+7 |   drift: [{metric: pis, max: 0.2}, {metric: ks}]
+  |                                    ^
+  = help: give `min`, `max` or both
+
+error: `monitor.fairness.columns` is missing
+ --> job.yaml:8:13
+  |
+8 |   fairness: {metric: disparate_impact, min: 0.8}
+  |             ^
+  = help: name the columns that say which group a row is of: `columns: [sex]`
+
+error: `false_alarms` is a share above 0, up to 1
+ --> job.yaml:9:17
+  |
+9 |   false_alarms: 5
+  |                 ^
+  = help: write 0.01 for one look in a hundred
+
+error: unknown key `webhook`
+  --> job.yaml:10:3
+   |
+10 |   webhook: https://hooks.example/x
+   |   ^^^^^^^
+   = help: the address of a webhook is a secret: give `--alerts` to `sheaf coordinator`, `serve` or `monitor`
 
 === a promotion without a test
 ...
@@ -124,6 +158,19 @@ columns: {target: y}
 train: {algorithm: logistic_regression}
 publish: {alias: production, promote: production}
 >>>
+error: `alias` makes every model `production`, better or not
+ --> job.yaml:6:18
+  |
+6 | publish: {alias: production, promote: production}
+  |                  ^^^^^^^^^^
+  = help: remove it, or write `alias: candidate`
+
+error: `promote` compares two models on test rows, and none are measured
+ --> job.yaml:6:39
+  |
+6 | publish: {alias: production, promote: production}
+  |                                       ^^^^^^^^^^
+  = help: keep the newest rows for it: `split: {by: time, test: 14d}`
 
 === flags and includes
 ...

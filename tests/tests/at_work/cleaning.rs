@@ -46,3 +46,24 @@ fn a_document_that_was_removed_is_written_again_by_who_remembers_it() {
     cluster.run(&words("predict m@production --store store --table rows=data --to more/out")).succeeded();
     cluster.finish();
 }
+
+#[test]
+fn what_a_trigger_names_stays_as_do_orders_of_older_programs_and_files_of_others() {
+    let cluster = cluster(&[]);
+    cluster.write("job.yaml", &job("m", "publish: {model: m}"));
+    for trees in 1..=3 {
+        cluster.run(&words(&format!("submit job.yaml --wait --set train.trees={trees}"))).succeeded();
+    }
+    cluster.write("first.yaml", "version: 1\nname: first\nmodel: m@1\n");
+    cluster.run(&words("triggers add first first.yaml --after nothing")).succeeded();
+    std::fs::create_dir(cluster.folder().join("store/jobs/nightly")).unwrap();
+    let files = ["store/jobs/nightly/job.yaml".to_owned(), format!("store/objects/{}.json", "a".repeat(64))];
+    let files = files.map(|name| cluster.write(&name, r#"{"order":{}}"#));
+    for file in &files {
+        std::fs::File::open(file).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    let cleaned = cluster.run(&words(&format!("{CLEAN} 1ms --keep-jobs 1ms --keep-versions 1"))).succeeded().json();
+    assert_eq!(cleaned["versions"], serde_json::json!(["m@2"]));
+    assert!(files.iter().all(|file| file.exists()));
+    cluster.finish();
+}

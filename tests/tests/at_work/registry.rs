@@ -22,9 +22,14 @@ fn only_a_better_model_is_promoted_and_what_a_rollback_needs_is_kept() {
     }
     assert_eq!(ask("models show m@production")["parents"], json!([{"model": "m@1", "how": "replaces", "alias": "production"}]));
     assert!(sheaf.run(&words("models list")).stdout.contains("test auc 0."));
-    for (line, code) in
-        [("rollback m@2", 2), ("rollback m@3", 2), ("promote m@2 latest", 2), ("promote m@9", 3), ("rollback m staging", 3)]
-    {
+    for (line, code) in [
+        ("rollback m@2", 2),
+        ("rollback m@staging", 2),
+        ("rollback m@3", 2),
+        ("promote m@2 latest", 2),
+        ("promote m@9", 3),
+        ("rollback m staging", 3),
+    ] {
         assert_eq!(sheaf.run(&words(&format!("models {line}"))).code, code, "{line}");
     }
     let clean = "store clean --keep-versions 1 --keep-jobs 1ms --min-age 1ms";
@@ -37,4 +42,10 @@ fn only_a_better_model_is_promoted_and_what_a_rollback_needs_is_kept() {
     assert_eq!([ask("models rollback m@3 production"), ask("models rollback m")].map(|told| told["version"].clone()), [3, 1]);
     assert_eq!(ask("models history m@4")[0]["why"], "asked");
     assert_eq!(ask("predict m@production --table rows=data --to out --monitor on")["monitor"]["rows"], 6000);
+    // Both are better than version 1, by the figures.
+    let text = |line| ask(line)["promotion"]["text"].as_str().unwrap().to_owned();
+    assert!(text("run job.yaml --set train.trees=8").contains("has rolled it back"));
+    sheaf.write("job.yaml", &job("m", "prepare: SELECT * REPLACE (-amount AS amount) FROM rows\npublish: {promote: production}"));
+    assert!(text("run job.yaml").contains("the SQL that makes `amount`"));
+    assert_eq!(ask("models show m@production")["version"], 1);
 }

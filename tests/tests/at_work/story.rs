@@ -42,6 +42,8 @@ fn published_served_drifted_retrained_promoted() {
     let start = |line: &str, number: usize| {
         let mut command = shell(folder, &format!("exec {line}"));
         command.envs(line.contains("coordinator").then_some(("SHEAF_ALERTS", &hook.url)));
+        // A worker with access of its own is no worker of an embedded cluster.
+        command.env("SHEAF_STORES", "[]");
         let mut node = Node::start(line, command, &folder.join(format!("{number}.log")));
         wait_for(line, || {
             assert!(node.exited().is_none(), "{}", node.text());

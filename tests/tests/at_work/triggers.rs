@@ -104,6 +104,12 @@ fn files_that_come_while_nobody_looks_are_found_and_an_alert_waits_for_its_webho
         wanted.iter().all(|line| String::from_utf8_lossy(&page.stdout).contains(line)).then_some(())
     });
     assert_eq!(cluster.list().len(), 2);
+    // A limit that is broken counts for a new trigger, though a look at another version came later.
+    cluster.run(&words("submit job.yaml --wait --set train.trees=4 --set publish.alias=candidate")).succeeded();
+    assert_eq!(cluster.run(&words("predict m@2 --store store --table rows=data --to out")).code, 8);
+    cluster.write("then.yaml", &light("then", ""));
+    cluster.run(&words("triggers add late then.yaml --on-limit m")).succeeded();
+    assert!(firings(&mut cluster, "late", 1)[0]["cause"].as_str().unwrap().starts_with("m@1 has broken"));
     assert!(!cluster.log().contains("s3cret"));
     cluster.finish();
 }
@@ -112,7 +118,7 @@ fn files_that_come_while_nobody_looks_are_found_and_an_alert_waits_for_its_webho
 fn what_is_skipped_or_refused_is_said() {
     let hook = Hook::start();
     let mut cluster = cluster(&["--alerts", &hook.url]);
-    cluster.write("a.yaml", &light("a", "prepare: SELECT nothing FROM rows"));
+    cluster.write("a.yaml", &light("a", "prepare: SELECT nothing FROM rows\nwrite: {prepared: more/out}"));
     cluster.write("b.yaml", &light("b", ""));
     let (when, times) = past_days(5);
     cluster.run(&[words("triggers add a a.yaml --only-latest"), when.iter().map(String::as_str).collect()].concat()).succeeded();
@@ -123,6 +129,7 @@ fn what_is_skipped_or_refused_is_said() {
     cluster.run(&words("triggers add b b.yaml --after a")).succeeded();
     for (cause, why) in [
         ("--after b", "would start itself"),
+        ("--on-files more", "would start itself"),
         ("--cron often", "is no schedule"),
         ("--cron @daily --zone Mars", "is no zone"),
         ("--after c --zone UTC", "cannot be used with"),

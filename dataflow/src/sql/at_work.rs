@@ -1,0 +1,134 @@
+//! What the text of a job's SQL says about its model at work: which rows it takes, and whether another job's rows mean the same.
+
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Query, Select, SelectItem, SetExpr, Statement, Value};
+use sheaf_job::Job;
+
+use super::{text, whole_table};
+
+fn parsed(sql: &str) -> Option<Box<Query>> {
+    let Ok(Statement::Query(query)) = text::parse(sql, "prepare") else { return None };
+    Some(query)
+}
+
+fn outermost(query: &mut Query) -> Option<&mut Select> {
+    let SetExpr::Select(select) = &mut *query.body else { return None };
+    Some(select)
+}
+
+fn is_column(expr: &Expr, name: &str) -> bool {
+    match expr {
+        Expr::Identifier(own) => own.value.eq_ignore_ascii_case(name),
+        Expr::CompoundIdentifier(path) => path.last().is_some_and(|own| own.value.eq_ignore_ascii_case(name)),
+        _ => false,
+    }
+}
+
+/// A job's `prepare` without the condition `TARGET IS NOT NULL`: rows at work have no label yet. Where windows or groups depend
+/// on the rows that are left, it stays.
+pub fn before_labels(job: &Job) -> Option<String> {
+    fn lift(condition: &mut Expr, target: &str) -> bool {
+        match condition {
+            Expr::Nested(inner) => lift(inner, target),
+            Expr::BinaryOp { left, op: BinaryOperator::And, right } => lift(left, target) | lift(right, target),
+            Expr::IsNotNull(column) if is_column(column, target) => {
+                *condition = Expr::value(Value::Boolean(true));
+                true
+            }
+            _ => false,
+        }
+    }
+    let lifted = || {
+        let mut query = parsed(job.prepare.as_ref()?)?;
+        let select = outermost(&mut query)
+            .filter(|select| ![" OVER ", " GROUP BY "].iter().any(|word| select.to_string().contains(word)))?;
+        lift(select.selection.as_mut()?, job.columns.target.as_ref()?).then(|| query.to_string())
+    };
+    lifted().or_else(|| job.prepare.clone())
+}
+
+/// The first of some prepared columns that a newer job may make in another way than an older one. Which rows the outermost WHERE
+/// keeps, other columns, paths and the values of parameters make no difference.
+pub fn made_otherwise<'a>(old: &Job, new: &Job, mut columns: impl Iterator<Item = &'a String>) -> Option<&'a String> {
+    let view = |job: &Job, name: &String| {
+        let sql = job.tables.iter().find(|table| table.name == *name)?.sql.as_ref()?;
+        Some(parsed(sql).map_or_else(|| sql.clone(), |query| query.to_string()))
+    };
+    let same_views = old.tables.iter().all(|table| view(old, &table.name) == view(new, &table.name));
+    // An imported model has no SQL to differ from.
+    let (old, new) = (Making::of(old)?, Making::of(new)?);
+    columns.find(|column| !same_views || old.rest != new.rest || old.of_column(column) != new.of_column(column))
+}
+
+/// The outermost list of a `prepare`, and all else but its condition.
+struct Making {
+    list: Vec<SelectItem>,
+    rest: String,
+}
+
+impl Making {
+    fn of(job: &Job) -> Option<Self> {
+        let sql = job.prepare.clone().or_else(|| Some(whole_table(&job.tables.last()?.name)))?;
+        let Some(mut query) = parsed(&sql) else { return Some(Self { list: Vec::new(), rest: sql }) };
+        let list = outermost(&mut query).map(|select| {
+            select.selection = None;
+            std::mem::take(&mut select.projection)
+        });
+        Some(Self { list: list.unwrap_or_default(), rest: query.to_string().replace('"', "") })
+    }
+
+    /// What is done to make a column; nothing where it is taken as it is.
+    fn of_column(&self, name: &str) -> Vec<String> {
+        let mut done = Vec::new();
+        for item in &self.list {
+            match item {
+                SelectItem::ExprWithAlias { expr, alias } if alias.value.eq_ignore_ascii_case(name) => {
+                    done.push(expr.to_string())
+                }
+                SelectItem::UnnamedExpr(expr @ Expr::CompoundIdentifier(_)) if is_column(expr, name) => {
+                    done.push(expr.to_string())
+                }
+                SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options) => {
+                    let replaced = options.opt_replace.iter().flat_map(|replace| &replace.items);
+                    done.extend(
+                        replaced
+                            .filter(|item| item.column_name.value.eq_ignore_ascii_case(name))
+                            .map(|item| item.expr.to_string()),
+                    );
+                    done.extend(options.opt_rename.iter().map(ToString::to_string));
+                }
+                _ => {}
+            }
+        }
+        done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job(sql: &str) -> Job {
+        let mut job = Job { prepare: Some(sql.into()), ..Job::named("j") };
+        job.columns.target = Some("y".into());
+        job
+    }
+
+    #[test]
+    fn only_the_wish_for_a_label_is_lifted() {
+        let lifted = before_labels(&job("SELECT * FROM t WHERE a > $least AND (t.y IS NOT NULL)"));
+        assert_eq!(lifted.as_deref(), Some("SELECT * FROM t WHERE a > $least AND (true)"));
+        for sql in ["select * from t where a > 0 or y is not null", "select sum(a) over () from t where y is not null"] {
+            assert_eq!(before_labels(&job(sql)).as_deref(), Some(sql));
+        }
+    }
+
+    #[test]
+    fn more_columns_and_other_rows_leave_a_column_what_it_was() {
+        let (old, columns) = (job("SELECT *, ln(a) AS b FROM t"), ["a", "b"].map(String::from));
+        let other = |sql| made_otherwise(&old, &job(sql), columns.iter()).map(String::as_str);
+        assert_eq!(other("select a, ln(a) b, a * a AS c from t where a > 0"), None);
+        assert_eq!(other("SELECT *, ln(a + 1) AS b FROM t"), Some("b"));
+        assert_eq!(other("SELECT * REPLACE (a * 2 AS a), ln(a) AS b FROM t"), Some("a"));
+        assert_eq!(other("SELECT *, ln(a) AS b FROM (SELECT 2 * a AS a FROM t) t"), Some("a"));
+    }
+}
