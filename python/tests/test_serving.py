@@ -44,8 +44,8 @@ class Serving(Case):
         cls.right = {model: cls.predicted(model) for model in ["m@1", "m@2"]}
 
     @classmethod
-    def predicted(cls, model):
-        cls.sheaf(f"predict {model} --table rows=m.parquet --to {model} --workers 2")
+    def predicted(cls, model, file="m.parquet"):
+        cls.sheaf(f"predict {model} --table rows={file} --to {model} --workers 2")
         return pd.read_parquet(cls.folder / model).sort_values("id").drop(columns="id").to_dict("list")
 
     def setUp(self):
@@ -157,7 +157,7 @@ class Serving(Case):
             answer = self.post(
                 f"{url}/invocations", NEW.to_csv(**written).encode(), headers={"Content-Type": "text/csv"}
             )
-        self.assertEqual(self.frame(answer), self.predicted("swiss"))
+        self.assertEqual(self.frame(answer), self.predicted("swiss", "swiss.csv"))
         self.assertEqual(self.ask("monitor swiss --table rows=later.csv")["monitor"]["rows"], len(ROWS))
 
     def test_wrong_requests_say_what_and_where(self):

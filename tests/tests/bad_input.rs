@@ -61,7 +61,7 @@ fn wrong_keys() {
     refused(&sheaf, &broken("split:", "splitt:"), 2, &["splitt", "split", "job.yaml:6"]);
     refused(&sheaf, &broken("version: 1\n", "version: 1\nname: twice\n"), 2, &["name", "job.yaml:3"]);
     refused(&sheaf, &broken("l2: 0.01", "C: 1"), 2, &["C", "l2"]);
-    refused(&sheaf, &broken("publish:", "monitor: {drift: psi}\npublish:"), 2, &["monitor", "not supported yet"]);
+    refused(&sheaf, &broken("publish:", "monitor: {drift: psi}\npublish:"), 2, &["monitor.drift", "must be a map"]);
 }
 
 #[test]

@@ -123,7 +123,7 @@ fn a_job_in_a_store_that_fails_gives_what_one_in_folders_does() {
         assert_eq!(files(&buckets.file("out").join(folder).join("_temporary")), 0, "what was there for a while is gone");
     }
     // Again, for another day: the model's alias moves, the day has a folder of its own, what was prepared is replaced.
-    run(&["--set", "as_of=2026-10-02"]);
+    run(&["--set", "as_of=2026-10-02", "--set", "seed=99"]);
     let count = "SELECT day, count(*) AS n FROM t GROUP BY day ORDER BY day";
     let asked = ["sql", count, "--table", "t=s3://lake/out/scores/", "--workers", "1", "-o", "csv"];
     let answer = with(sheaf.command(&asked), &[("SHEAF_STORES", &access)]).succeeded();

@@ -112,6 +112,8 @@ fn a_coordinator_that_dies_behind_every_journal_entry() {
     let mut cluster = cluster(2, &job(NARROW, 150));
     let expected = undisturbed(&mut cluster);
     assert_eq!(versions(&cluster), 1);
+    // The same model would keep its version, and nothing would be written.
+    std::fs::remove_dir_all(cluster.folder().join("store/models")).unwrap();
     let pids = [cluster.worker(1).pid(), cluster.worker(2).pid()];
 
     // Once more in good order, with a state folder that nobody else gets meanwhile.
@@ -139,7 +141,7 @@ fn a_coordinator_that_dies_behind_every_journal_entry() {
     let shown = cluster.wait_end(&job);
     assert_eq!(essence(&cluster, &shown), essence(&cluster, &expected));
     assert_eq!(shown["restarts"], 10, "{shown:#}");
-    assert_eq!(versions(&cluster), 2, "the job published once, as the one before it did");
+    assert_eq!(versions(&cluster), 1, "the job published once");
     assert_eq!([cluster.worker(1).pid(), cluster.worker(2).pid()], pids, "the workers lived through it");
     cluster.finish();
 }
