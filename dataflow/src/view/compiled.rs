@@ -43,6 +43,8 @@ pub struct CompiledView {
     filters: BTreeMap<String, Condition>,
     /// Of each output that stands beside the steps.
     beside: Vec<Option<CompiledBeside>>,
+    /// Asked once: finding out copies every vocabulary.
+    reads_row_ids: bool,
 }
 
 /// A prepared column and how it is read.
@@ -88,6 +90,7 @@ impl CompiledView {
             split: role(view.split.reads(), view.split.reads_as())?,
             ids,
             filters: conditions(view, &prepared, session)?,
+            reads_row_ids: view.reads_row_ids(),
             view: view.clone(),
             prepared,
         })
@@ -124,7 +127,7 @@ impl CompiledView {
     }
 
     fn encode_by(&self, shard: &PreparedShard, group: impl Fn(&Places) -> Grouped) -> Result<(EncodedShard, Frame), FitError> {
-        if self.view.reads_row_ids() && shard.batch.num_rows() != shard.row_ids.len() {
+        if self.reads_row_ids && shard.batch.num_rows() != shard.row_ids.len() {
             let (rows, ids) = (shard.batch.num_rows(), shard.row_ids.len());
             return Err(FitError::Data(format!("shard {}: {rows} rows but {ids} row ids", shard.index)));
         }
