@@ -111,10 +111,16 @@ def ours(program: str, table: pa.Table) -> list[float]:
 def theirs(features: pa.Table) -> np.ndarray:
     model = onnx.load("model.onnx")
     described = json.loads(next(entry.value for entry in model.metadata_props if entry.key == "sheaf.features"))
-    matrix = features.select([column["name"] for column in described]).to_pandas().to_numpy(dtype=float)
+    frame = features.select([column["name"] for column in described]).to_pandas()
+    for column in (column for column in described if "values" in column):
+        frame[column["name"]] = frame[column["name"]].map({value: code for code, value in enumerate(column["values"])})
+    matrix = frame.to_numpy(dtype=float)
     given = model.graph.input[0]
     kind = onnx.helper.tensor_dtype_to_np_dtype(given.type.tensor_type.elem_type)
-    signature = mlflow.models.infer_signature(matrix.astype(kind))
+    # Numbers are rounded up to those of the model: docs/onnx.md.
+    near = matrix.astype(kind)
+    matrix = np.where(near < matrix, np.nextafter(near, kind.type(np.inf)), near)
+    signature = mlflow.models.infer_signature(matrix)
     mlflow.onnx.save_model(
         model,
         "flow",

@@ -170,6 +170,7 @@ class Serving(Case):
                 ([{"incom": 1}], {}, 400, "reads `income`"),
                 ({"inputs": [[1, 2]]}, {}, 400, "2 values, not 6"),
                 ({"rows": [ROW]}, {}, 400, "dataframe_split"),
+                (b"income, region\n1, north", {"Content-Type": "text/csv"}, 400, "blank stands before `region`"),
                 (b"{", {}, 400, "no JSON"),
                 (b"<a/>", {"Content-Type": "text/xml"}, 415, "text/csv"),
                 (whole[:-40], ARROW, 400, "broke off"),

@@ -118,6 +118,12 @@ pub fn of_csv(bytes: &[u8]) -> Result<Given, Refusal> {
     let delimiter = b"|\t;,".iter().copied().max_by_key(|sign| header.split(|byte| byte == sign).count()).unwrap_or(b',');
     let (mut reader, wrong) =
         (csv::ReaderBuilder::new().delimiter(delimiter).from_reader(bytes), |e: csv::Error| bad(e.to_string()));
+    if let Some(name) = reader.headers().map_err(wrong)?.iter().find(|name| name.starts_with(' ')) {
+        return Err(bad(format!(
+            "a blank stands before `{}`; write none behind delimiters: it would be a part of each text",
+            name.trim()
+        )));
+    }
     let names = reader.headers().map_err(wrong)?.iter().map(|name| name.trim().to_owned()).collect();
     let value = |field: &str| Value::from((!field.is_empty()).then_some(field));
     Ok(match of_rows(names, reader.records().map(|row| Ok(row.map_err(wrong)?.iter().map(value).collect())))? {

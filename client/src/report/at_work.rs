@@ -56,5 +56,6 @@ fn course(all: &[Value], subject: &str, name: &str) -> Option<String> {
         limit["max"].as_f64().or(limit["min"].as_f64())
     };
     let own = Line { name: "", points: points(&|seen| seen["figures"][subject][name].as_f64()), faint: false };
-    lines(&Axes { x: "observation", y: "", unit: false }, &[own, Line { name: "", points: points(&limit), faint: true }])
+    let limit = Some(Line { name: "limit", points: points(&limit), faint: false }).filter(|line| !line.points.is_empty());
+    lines(&Axes { x: "observation", y: "", unit: false }, &[own].into_iter().chain(limit).collect::<Vec<_>>())
 }
