@@ -19,10 +19,11 @@ use sheaf_learn::program::{Local, Partial, ProgramSpec, catch_up};
 use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 use sheaf_learn::trees::CELLS;
 use sheaf_learn::trees::bins::{Bins, FeatureBins};
+use sheaf_learn::trees::grown::Rule;
 use sheaf_learn::trees::histogram::{Features, Histogram, pack};
 use sheaf_learn::trees::layout::Binned;
 use sheaf_learn::trees::objective::{Binary, Objective};
-use sheaf_learn::trees::partition::Partition;
+use sheaf_learn::trees::partition::{Cut, Partition};
 use sheaf_learn::trees::shap::contributions_at;
 use sheaf_learn::trees::slopes::{Known, round, slopes};
 use sheaf_learn::trees::split::{self, Node, Scale, Whole};
@@ -175,14 +176,14 @@ fn kernels(shard: &EncodedShard, columns: usize) -> Result<(), LearnError> {
     let mut histogram = Histogram::new(columns);
     let whole = best(|| histogram.add(&binned, &pairs, &all, &Features::All));
     let part = best(|| histogram.add(&binned, &pairs, &some, &Features::All));
-    let table: [u8; CELLS] = std::array::from_fn(|b| u8::from(b < 120));
+    let at = |node, j| Cut { node, column: binned.column(j), rule: Rule::Below { bin: 119, missing_left: false }, missing: 255 };
     let mut cut = f64::INFINITY;
     for _ in 0..20 {
         let mut partition = Partition::new(all.clone());
-        partition.grow(&[(0, 0)], |j| binned.column(j), |_| table);
+        partition.grow(level, &[at(0, 0)]);
         let start = Instant::now();
         let before = now(start);
-        partition.grow(&[(1, 1), (2, 1)], |j| binned.column(j), |_| table);
+        partition.grow(level, &[at(1, 1), at(2, 1)]);
         cut = cut.min(now(start) - before);
     }
     let scores = vec![0.1; rows];

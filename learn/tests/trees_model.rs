@@ -528,3 +528,28 @@ fn a_tree_does_not_split_what_is_pure() {
     let odd = tree.leaf_rows.iter().zip(&tree.value).filter(|(rows, _)| **rows > 100);
     assert!(odd.count() == 2, "{tree:?}");
 }
+
+/// Many rows go through sieves, single ones down the trees.
+#[test]
+fn many_rows_at_once_have_the_scores_of_each_alone() {
+    let (mut schema, mut shards) = (schema(), shards(false));
+    schema.features.pop();
+    shards.iter_mut().for_each(|shard| shard.columns.truncate(3));
+    for leaves in [2, 31, 256, 257] {
+        let params = json!({"task": "regression", "trees": 30, "max_leaves": leaves, "min_samples_leaf": 2});
+        let (mut model, _) = common::fit_trees("gradient_boosting", params, &schema, &shards);
+        assert_eq!(model.trees[0].leaves(), leaves);
+        let thresholds = model.trees.iter().flat_map(|tree| &tree.threshold).flat_map(|t| [*t, t.next_up()]).take(600);
+        let values: Vec<f64> = thresholds.chain([f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 1e300, -0.0]).collect();
+        let (rows, mut random) = (2_500, Lcg(3));
+        let mut column = || Column::F64((0..rows).map(|_| values[random.next() as usize % values.len()]).collect());
+        let columns = vec![column(), column(), column()];
+        let shard = EncodedShard { rows, bounds: [0, rows, rows, rows], columns, ..Default::default() };
+        for outputs in [1, 3] {
+            model.base.resize(outputs, 0.5);
+            let staged = model.staged(&schema, &shard, 3..rows);
+            let alone: Vec<f64> = staged.chunks(30 + outputs).flat_map(|row| &row[30..]).copied().collect();
+            assert!(model.scores(&schema, &shard, 3..rows, 30) == alone, "{leaves} leaves, {outputs} outputs");
+        }
+    }
+}

@@ -6,7 +6,7 @@ mod vector;
 
 pub use single::Single;
 pub use vector::Vector;
-pub(crate) use vector::prefetch;
+pub(crate) use vector::{prefetch, warm};
 
 use crate::algorithm::LearnError;
 
@@ -36,7 +36,14 @@ pub trait Kernel {
 impl Level {
     /// The widest level of this machine.
     pub fn detect() -> Level {
-        *Level::available().last().expect("the baseline is always there")
+        static WIDEST: std::sync::OnceLock<Level> = std::sync::OnceLock::new();
+        *WIDEST.get_or_init(|| *Level::available().last().expect("the baseline is always there"))
+    }
+
+    /// Whether the instructions of AVX2 may run.
+    #[cfg(target_arch = "x86_64")]
+    pub(crate) fn has_avx2(self) -> bool {
+        self.0 >= Kind::Avx2
     }
 
     /// All levels of this machine, narrowest first.

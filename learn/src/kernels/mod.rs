@@ -8,6 +8,7 @@ use std::ops::{Deref, DerefMut};
 
 mod accumulate;
 pub mod design;
+pub(crate) mod each;
 pub mod gemm;
 pub mod gradient;
 pub mod gram;

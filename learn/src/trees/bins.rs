@@ -135,16 +135,28 @@ pub fn value_of(key: u32) -> f32 {
 /// # Errors
 /// The column is not of the kind of the bins, or shorter.
 pub fn bin_column(level: Level, feature: &FeatureBins, column: &Column, out: &mut [u8]) -> Result<(), LearnError> {
+    bin_rows(level, feature, column, 0, out)
+}
+
+/// The same from a row on.
+pub(super) fn bin_rows(
+    level: Level,
+    feature: &FeatureBins,
+    column: &Column,
+    first: usize,
+    out: &mut [u8],
+) -> Result<(), LearnError> {
+    let end = first + out.len();
     match (feature, column) {
-        (FeatureBins::Numeric { edges, .. }, Column::F32(x)) if x.len() >= out.len() => {
-            numbers(level, edges, &x[..out.len()], f64::from, out);
+        (FeatureBins::Numeric { edges, .. }, Column::F32(x)) if x.len() >= end => {
+            numbers(level, edges, &x[first..end], f64::from, out);
         }
-        (FeatureBins::Numeric { edges, .. }, Column::F64(x)) if x.len() >= out.len() => {
-            numbers(level, edges, &x[..out.len()], |x| x, out);
+        (FeatureBins::Numeric { edges, .. }, Column::F64(x)) if x.len() >= end => {
+            numbers(level, edges, &x[first..end], |x| x, out);
         }
-        (FeatureBins::Categories { bins, .. }, Column::Code(codes)) if codes.len() >= out.len() => {
+        (FeatureBins::Categories { bins, .. }, Column::Code(codes)) if codes.len() >= end => {
             let missing = feature.missing();
-            for (o, &code) in out.iter_mut().zip(codes.iter()) {
+            for (o, &code) in out.iter_mut().zip(&codes[first..]) {
                 *o = bins.get(code as usize).copied().unwrap_or(missing);
             }
         }

@@ -1,12 +1,11 @@
 //! The rows of a node of few rows: they take less room than the sums of its cells, and say all that is below the node.
 
-use std::cmp::Ordering;
-
 use super::CELLS;
 use super::grown::Rule;
 use super::histogram::{Pair, pack, unpack};
 use super::layout::{Binned, PER_WORD, turn};
 use super::sums::Cells;
+use crate::kernels::level::prefetch;
 
 /// Most rows that stay as they are.
 const MOST: usize = 1_024;
@@ -54,14 +53,20 @@ impl Few {
 
     /// Adds rows of a shard, `first` being the first feature here.
     pub fn add(&mut self, binned: &Binned, first: usize, pairs: &[u64], rows: &[u16]) {
-        let turned = |j: usize| if j < self.features { u64::from(turn(first + j)) << (j % PER_WORD * 8) } else { 0 };
-        let count = self.stride() - 1;
-        let turns: Vec<u64> = (0..count).map(|w| (w * PER_WORD..(w + 1) * PER_WORD).fold(0, |all, j| all | turned(j))).collect();
-        self.words.reserve(rows.len() * self.stride());
+        let (words, stride, at) = (&binned.words()[first / PER_WORD..], self.stride(), self.words.len());
         for row in rows.iter().map(|&row| usize::from(row)) {
-            self.words.push(pairs[row]);
-            let bins = &binned.words()[row * binned.stride() + first / PER_WORD..][..count];
-            self.words.extend(bins.iter().zip(&turns).map(|(bins, turn)| bins ^ turn));
+            prefetch(words.as_ptr().wrapping_add(row * binned.stride()));
+            prefetch(pairs.as_ptr().wrapping_add(row));
+        }
+        self.words.resize(at + rows.len() * stride, 0);
+        let new = &mut self.words[at..];
+        new.chunks_exact_mut(stride).zip(rows).for_each(|(out, &row)| out[0] = pairs[usize::from(row)]);
+        for (w, own) in (0..self.features).step_by(PER_WORD).enumerate() {
+            let turns = u64::from_le_bytes(std::array::from_fn(|k| turn(first + own + k)));
+            let turns = turns & u64::MAX >> (8 * (own + PER_WORD).saturating_sub(self.features));
+            for (out, &row) in new.chunks_exact_mut(stride).zip(rows) {
+                out[1 + w] = words[usize::from(row) * binned.stride() + w] ^ turns;
+            }
         }
     }
 
@@ -123,14 +128,21 @@ impl Few {
 
     /// The rows as bytes, in an order that depends on them alone.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let mut rows: Vec<&[u64]> = self.words.chunks_exact(self.stride()).collect();
-        rows.sort_unstable_by(|a, b| order(a, b));
-        for row in rows {
+        let stride = self.stride();
+        // Keys are a row's gradient and hessian above its number: nearly always they settle the order.
+        let key = |(pair, at): (&u64, u64)| (pair >> 32 << 48) | (pair & 0xffff) << 32 | at;
+        let row = |key: &u64| &self.words[*key as u32 as usize * stride..][..stride];
+        let mut keys: Vec<u64> = self.words.iter().step_by(stride).zip(0..).map(key).collect();
+        keys.sort_unstable();
+        keys.chunk_by_mut(|a, b| a >> 32 == b >> 32).for_each(|equal| equal.sort_unstable_by_key(row));
+        out.reserve(keys.len() * (PAIR + self.features) + PER_WORD);
+        for row in keys.iter().map(row) {
             let [gradient, hessian] = unpack(row[0]);
             out.extend_from_slice(&(gradient as i16).to_le_bytes());
             out.extend_from_slice(&(hessian as u16).to_le_bytes());
-            let bins = row[1..].iter().flat_map(|word| word.to_le_bytes());
-            out.extend(bins.take(self.features));
+            let end = out.len() + self.features;
+            row[1..].iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
+            out.truncate(end);
         }
     }
 
@@ -145,19 +157,14 @@ impl Few {
             let (pair, bins) = row.split_at(PAIR);
             let gradient = i16::from_le_bytes([pair[0], pair[1]]);
             out.words.push(pack(gradient.into(), u16::from_le_bytes([pair[2], pair[3]]).into()));
-            for bins in bins.chunks(PER_WORD) {
-                let mut word = [0; 8];
-                word[..bins.len()].copy_from_slice(bins);
-                out.words.push(u64::from_le_bytes(word));
+            let (words, rest) = bins.as_chunks::<PER_WORD>();
+            words.iter().for_each(|word| out.words.push(u64::from_le_bytes(*word)));
+            if !rest.is_empty() {
+                out.words.push(rest.iter().rfold(0, |word, bin| word << 8 | u64::from(*bin)));
             }
         }
         Some(out)
     }
-}
-
-/// Of two rows, by all that they hold.
-fn order(a: &[u64], b: &[u64]) -> Ordering {
-    a[0].cmp(&b[0]).then_with(|| a[1..].cmp(&b[1..]))
 }
 
 impl PartialEq for Few {
@@ -197,6 +204,11 @@ impl<'a> Reader<'a> {
     pub(super) fn met(&mut self, feature: usize, out: &mut Vec<(u8, Pair)>) {
         self.turn_to(feature / PER_WORD);
         out.clear();
+        if self.is_dense() {
+            let met = &mut self.met[feature % PER_WORD];
+            *met = [0; CELLS / 64];
+            self.few.column(feature).for_each(|(bin, _)| met[usize::from(bin) / 64] |= 1 << (bin % 64));
+        }
         let cells = &self.cells[feature % PER_WORD];
         for (w, &word) in self.met[feature % PER_WORD].iter().enumerate() {
             let mut word = word;
@@ -208,9 +220,26 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Whether emptying all cells costs less than noting those with rows.
+    fn is_dense(&self) -> bool {
+        self.few.words.len() > 24 * self.few.stride()
+    }
+
     /// Puts the rows into the cells of a word of features.
     fn turn_to(&mut self, word: usize) {
         if self.word == Some(word) {
+            return;
+        }
+        self.word = Some(word);
+        if self.is_dense() {
+            let cells = &mut self.cells[..PER_WORD];
+            cells.as_flattened_mut().fill(0);
+            for row in self.few.words.chunks_exact(self.few.stride()) {
+                let (pair, bins) = (row[0], row[1 + word].to_le_bytes());
+                for (cells, bin) in cells.iter_mut().zip(bins) {
+                    cells[usize::from(bin)] = cells[usize::from(bin)].wrapping_add(pair);
+                }
+            }
             return;
         }
         for (cells, met) in self.cells.iter_mut().zip(&mut self.met) {
@@ -221,7 +250,6 @@ impl<'a> Reader<'a> {
                 }
             }
         }
-        self.word = Some(word);
         for row in self.few.words.chunks_exact(self.few.stride()) {
             let bins = row[1 + word].to_le_bytes();
             for ((cells, met), bin) in self.cells.iter_mut().zip(&mut self.met).zip(bins) {

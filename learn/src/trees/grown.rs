@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::CELLS;
-use super::bins::{Bins, FeatureBins};
+use super::bins::Bins;
 use super::layout::Binned;
 
 /// A node is split in two.
@@ -45,10 +45,28 @@ impl Rule {
         }
     }
 
-    /// 1 for every bin that goes left.
-    pub fn table(self, feature: &FeatureBins) -> [u8; CELLS] {
-        let missing = feature.missing();
-        std::array::from_fn(|bin| u8::from(self.goes_left(bin as u8, missing)))
+    /// The bins that go right, of a threshold; `missing` is the feature's bin of missing values, its last one.
+    pub(super) fn right(self, missing: u8) -> Option<Span> {
+        let Rule::Below { bin, missing_left } = self else { return None };
+        Some(Span::new(bin + 1, missing - bin - u8::from(missing_left)))
+    }
+}
+
+/// Bins that follow each other, in the form that registers compare: moved so that the first is the least signed byte.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Span {
+    pub shift: i8,
+    pub end: i8,
+}
+
+impl Span {
+    pub fn new(first: u8, count: u8) -> Self {
+        Self { shift: i8::MIN.wrapping_sub_unsigned(first), end: i8::MIN.wrapping_add_unsigned(count) }
+    }
+
+    #[inline(always)]
+    pub fn has(self, bin: u8) -> bool {
+        self.shift.wrapping_add_unsigned(bin) < self.end
     }
 }
 

@@ -18,8 +18,10 @@ pub const UNITS: i32 = 32_766;
 pub const FLUSH: usize = MOST_ROWS;
 /// Rows by which memory is asked ahead.
 const AHEAD: usize = 24;
-/// Words of a block of features: 64 KiB of cells stay in the cache.
-const BLOCK: usize = HALF;
+/// Words of a block of features: 32 KiB of cells stay in the first cache. Twice as many took twice as long a cell on a Zen 2.
+const BLOCK: usize = 2;
+/// Rows that go through the blocks of half a line one after the other: they stay in the second cache.
+const TOGETHER: usize = 2_048;
 /// Rows of a node on a shard from which they are added at once: fewer wait in a queue until they are worth bringing
 /// the node's cells into the cache.
 const AT_ONCE: usize = 1_024;
@@ -99,14 +101,9 @@ impl Queue {
     /// Copies the bins of some rows, `STRIDE` words each.
     fn copy<const STRIDE: usize>(&mut self, words: &[u64], rows: &[u16]) {
         let (words, _) = words.as_chunks::<STRIDE>();
-        let at = self.words.len();
-        self.words.resize(at + rows.len() * STRIDE, 0);
-        let (out, _) = self.words[at..].as_chunks_mut::<STRIDE>();
-        for (i, (out, &row)) in out.iter_mut().zip(rows).enumerate() {
-            let next = usize::from(rows[(i + AHEAD).min(rows.len() - 1)]);
-            prefetch(words.as_ptr().wrapping_add(next));
-            *out = words[usize::from(row)];
-        }
+        rows.iter().for_each(|&row| prefetch(words.as_ptr().wrapping_add(usize::from(row))));
+        self.words.reserve(QUEUE * STRIDE - self.words.len());
+        self.words.extend(rows.iter().flat_map(|&row| words[usize::from(row)]));
     }
 }
 
@@ -393,16 +390,20 @@ struct Bins<'a> {
 /// Every feature, in blocks whose cells stay in the cache.
 fn add_all(features: usize, bins: Bins<'_>, pairs: &[u64], rows: &[u16], cells: &mut [u64]) {
     let words = features.div_ceil(PER_WORD);
-    for first in (0..words).step_by(BLOCK) {
-        let count = BLOCK.min(words - first);
-        let last = (features - (first + count - 1) * PER_WORD).min(PER_WORD);
-        let cells = &mut cells[first * PER_WORD * CELLS..(first + count) * PER_WORD * CELLS];
-        let block = Block { bins: bins.words, stride: bins.stride, first: bins.first + first, pairs, rows };
-        block.dispatch(count, last, cells);
+    for half in (0..words).step_by(HALF) {
+        for rows in rows.chunks(TOGETHER) {
+            for first in (half..words.min(half + HALF)).step_by(BLOCK) {
+                let count = BLOCK.min(words - first);
+                let last = (features - (first + count - 1) * PER_WORD).min(PER_WORD);
+                let cells = &mut cells[first * WORD_CELLS..(first + count) * WORD_CELLS];
+                Block { bins: bins.words, stride: bins.stride, first: bins.first + first, pairs, rows }
+                    .dispatch(count, last, cells);
+            }
+        }
     }
 }
 
-/// A block of up to four words of features over some rows.
+/// A block of one or two words of features over some rows.
 #[derive(Clone, Copy)]
 struct Block<'a> {
     bins: &'a [u64],
@@ -435,9 +436,7 @@ impl Block<'_> {
         }
         match count {
             1 => by_last!(1),
-            2 => by_last!(2),
-            3 => by_last!(3),
-            _ => by_last!(4),
+            _ => by_last!(2),
         }
     }
 
@@ -452,7 +451,7 @@ impl Block<'_> {
             prefetch(self.pairs.as_ptr().wrapping_add(next));
             let pair = self.pairs[usize::from(row)];
             let at = usize::from(row) * self.stride + self.first;
-            let words: &[u64; WORDS] = self.bins[at..at + WORDS].try_into().expect("a slice of this length");
+            let words: [u64; WORDS] = self.bins[at..at + WORDS].try_into().expect("a slice of this length");
             for w in 0..WORDS {
                 for k in 0..if w + 1 == WORDS { LAST } else { PER_WORD } {
                     let bin = (words[w] >> (8 * k)) as usize & (CELLS - 1);

@@ -88,6 +88,11 @@ impl Binned {
         &self.columns[feature * self.rows..(feature + 1) * self.rows]
     }
 
+    /// Bins of all features, one after the other.
+    pub(super) fn columns(&self) -> &[u8] {
+        &self.columns
+    }
+
     /// Bin of a feature in a row.
     #[inline(always)]
     pub fn bin(&self, row: usize, feature: usize) -> u8 {

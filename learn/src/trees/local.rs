@@ -3,6 +3,7 @@
 
 use crate::algorithm::LearnError;
 use crate::kernels::Level;
+use crate::kernels::level::warm;
 use crate::shard::{EncodedShard, Schema, Segment};
 
 use super::boosting::{Begin, Chapter, Part};
@@ -32,12 +33,12 @@ pub struct Context<'a> {
     pub chapters: &'a [Chapter],
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
     /// What all trees begin with.
     ///
     /// # Errors
     /// The chapter is missing.
-    pub fn begin(&self) -> Result<&Begin, LearnError> {
+    pub fn begin(&self) -> Result<&'a Begin, LearnError> {
         match self.chapters.first() {
             Some(Chapter::Begin(begin)) => Ok(begin),
             _ => Err(LearnError::Data("a step came without its bins".into())),
@@ -48,7 +49,7 @@ impl Context<'_> {
     ///
     /// # Errors
     /// The chapter is missing.
-    pub fn tree(&self, number: usize) -> Result<&Grown, LearnError> {
+    pub fn tree(&self, number: usize) -> Result<&'a Grown, LearnError> {
         match self.chapters.get(number + 1) {
             Some(Chapter::Tree(tree)) => Ok(tree),
             _ => Err(LearnError::Data(format!("a step came without tree {number}"))),
@@ -173,6 +174,7 @@ impl Local {
         for part in parts {
             let Some(work) = ready.bench.of(part.tree as usize) else { return };
             let slopes = &ready.slopes[part.tree as usize % outputs * rows..][..rows];
+            warm(slopes);
             let [gradient, hessian] = LeafSum::factors(part.scale);
             for (&leaf, out) in part.nodes.iter().zip(out.by_ref()) {
                 let rows = work.partition.node(leaf as usize);

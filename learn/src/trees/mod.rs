@@ -12,7 +12,7 @@
 //! * many classes that a forest's tree tells apart at once: [`classes`]
 //! * beside the usual: [`renewal`] (leaves that are quantiles of residuals), [`dropout`] (trees that are left out for a while)
 //! * what is left: [`grown`] (in bins, what workers apply) and [`tree`] (in values, what a model keeps);
-//!   rows meet them as [`compared`] has both
+//!   rows meet them as [`compared`] has both, many at once in a [`sieve`]
 //! * models of other libraries that add up f32 numbers: [`single`]
 //! * beside predictions: [`importance`], [`shap`]
 //! * gradients: [`slopes`] of rows, [`queries`] of rankings
@@ -49,7 +49,9 @@ mod renewing;
 mod rounds;
 pub mod sample;
 mod scored;
+mod screen;
 pub mod shap;
+mod sieve;
 pub(crate) mod single;
 pub mod slopes;
 pub mod split;

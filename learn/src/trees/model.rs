@@ -17,6 +17,7 @@ use super::grown::Grown;
 use super::importance::{Importance, importance};
 use super::numbers::Numbers;
 use super::objective::{Link, Objective};
+use super::sieve::{LEAST_ROWS, Sieves};
 use super::single;
 use super::tree::Tree;
 
@@ -112,7 +113,7 @@ impl TreeModel {
     /// # Panics
     /// If the shard does not follow the schema that the model was checked against.
     pub fn scores(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>, trees: usize) -> Vec<f64> {
-        Opened::new(self, schema, trees).margins(shard, rows)
+        Opened::new(self, Level::detect(), schema, trees).margins(shard, rows)
     }
 
     /// The leaf of each row in each tree: row after row.
@@ -168,11 +169,15 @@ pub(crate) struct Opened {
     single: bool,
     compared: Compared<'static>,
     walkers: Vec<Walker>,
+    /// The same trees for many rows.
+    sieves: Option<Sieves>,
+    level: Level,
 }
 
 impl Opened {
     /// The first `trees` trees of a model that was checked against the schema.
-    fn new(model: &TreeModel, schema: &Schema, trees: usize) -> Self {
+    fn new(model: &TreeModel, level: Level, schema: &Schema, trees: usize) -> Self {
+        let sieves = if model.single { None } else { Sieves::new(&model.trees[..trees.min(model.trees.len())], schema) };
         let compared = Compared::new(model, trees, schema.features.len());
         let walkers = compared.trees.iter().map(Walker::new).collect();
         let schema = Schema { features: schema.features.clone(), classes: Vec::new() };
@@ -183,6 +188,8 @@ impl Opened {
             single: model.single,
             compared: compared.without_trees(),
             walkers,
+            sieves,
+            level,
         }
     }
 }
@@ -192,6 +199,10 @@ impl Score for Opened {
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let outputs = self.base.len();
         let mut out: Vec<f64> = rows.clone().flat_map(|row| self.base.iter().map(move |base| base + offset(row))).collect();
+        if let Some(sieves) = self.sieves.as_ref().filter(|_| rows.len() >= LEAST_ROWS) {
+            sieves.add(self.level, shard, rows, outputs, &mut out);
+            return out;
+        }
         blocks(&self.compared, &self.schema, shard, rows, |first, block| {
             for (t, walker) in self.walkers.iter().enumerate() {
                 let leaves = walker.leaves(block);
@@ -227,8 +238,8 @@ impl Kind for TreeModel {
         TreeModel::check(self, schema)
     }
 
-    fn open(&self, _: Level, schema: &Schema) -> Box<dyn Score> {
-        Box::new(Opened::new(self, schema, self.trees.len()))
+    fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score> {
+        Box::new(Opened::new(self, level, schema, self.trees.len()))
     }
 
     fn importances(&self, schema: &Schema) -> Option<BTreeMap<String, Importance>> {

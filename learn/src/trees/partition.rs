@@ -2,19 +2,26 @@
 
 use std::ops::Range;
 
-use super::CELLS;
-use crate::kernels::level::prefetch;
+use super::grown::{Rule, Span};
+use crate::kernels::Level;
 
-/// Rows by which bins are asked ahead.
-const AHEAD: usize = 48;
-/// Rows of the column for one of a node from which its bins are asked ahead.
-const SPARSE: usize = 16;
+/// A split, with what it reads.
+#[derive(Debug, Clone, Copy)]
+pub struct Cut<'a> {
+    /// The node.
+    pub node: usize,
+    /// The bins that decide, by row.
+    pub column: &'a [u8],
+    /// How.
+    pub rule: Rule,
+    /// The column's bin of missing values.
+    pub missing: u8,
+}
 
 /// Rows of one tree on one shard.
 #[derive(Debug, Clone, Default)]
 pub struct Partition {
     rows: Vec<u16>,
-    spare: Vec<u16>,
     /// Span of every node, by its number.
     spans: Vec<Range<u32>>,
 }
@@ -23,7 +30,7 @@ impl Partition {
     /// All these rows in the root.
     pub fn new(rows: Vec<u16>) -> Self {
         let root = 0..rows.len() as u32;
-        Self { rows, spare: Vec::new(), spans: vec![root] }
+        Self { rows, spans: vec![root] }
     }
 
     /// Rows of a node.
@@ -52,75 +59,104 @@ impl Partition {
     ///
     /// # Panics
     /// If a node does not exist, or a row is not in its column.
-    pub fn grow<'a>(
-        &mut self,
-        splits: &[(usize, usize)],
-        column: impl Fn(usize) -> &'a [u8],
-        left: impl Fn(usize) -> [u8; CELLS],
-    ) {
-        let mut first = 0;
-        while first < splits.len() {
+    pub fn grow(&mut self, level: Level, mut cuts: &[Cut<'_>]) {
+        while let Some(first) = cuts.first() {
             // As far as nodes are there already.
             let there = self.spans.len();
-            let count = splits[first..].iter().take_while(|(node, _)| *node < there).count();
-            assert!(count > 0, "a split of node {}, of {there} nodes", splits[first].0);
-            let mut order: Vec<usize> = (first..first + count).collect();
-            order.sort_by_key(|&i| splits[i].1);
+            let count = cuts.iter().take_while(|cut| cut.node < there).count();
+            assert!(count > 0, "a split of node {}, of {there} nodes", first.node);
+            let mut order: Vec<usize> = (0..count).collect();
+            order.sort_unstable_by_key(|&i| cuts[i].column.as_ptr());
+            let most = cuts[..count].iter().map(|cut| self.spans[cut.node].len()).max().unwrap_or(0);
+            let (mut bins, mut spare) = (vec![0; most], vec![0; most]);
             self.spans.resize(there + 2 * count, 0..0);
             for i in order {
-                let (node, feature) = splits[i];
-                let [l, r] = self.split(node, column(feature), &left(i));
-                let at = there + 2 * (i - first);
-                (self.spans[at], self.spans[at + 1]) = (l, r);
+                let Range { start, end } = self.spans[cuts[i].node];
+                let (rows, bins) = (&mut self.rows[start as usize..end as usize], &mut bins[..(end - start) as usize]);
+                let right = cuts[i].gather(rows, bins);
+                let middle = start + stable(level, rows, &mut spare, bins, right) as u32;
+                (self.spans[there + 2 * i], self.spans[there + 2 * i + 1]) = (start..middle, middle..end);
             }
-            first += count;
+            cuts = &cuts[count..];
         }
-    }
-
-    /// Sorts a node's rows by the bins of a column: those first where the table has 1 for the bin. Gives both spans.
-    fn split(&mut self, node: usize, column: &[u8], left: &[u8; CELLS]) -> [Range<u32>; 2] {
-        let span = self.spans[node].clone();
-        let rows = &mut self.rows[span.start as usize..span.end as usize];
-        self.spare.resize(self.spare.len().max(rows.len()), 0);
-        let middle = span.start + stable(rows, &mut self.spare[..rows.len()], column, left) as u32;
-        [span.start..middle, middle..span.end]
     }
 
     /// Bytes on the heap.
     pub fn bytes(&self) -> usize {
-        (self.rows.len() + self.spare.len()) * 2 + self.spans.len() * 8
+        self.rows.len() * 2 + self.spans.len() * 8
     }
 }
 
-/// Rows that go left first, both in order; gives how many go left.
-fn stable(rows: &mut [u16], spare: &mut [u16], column: &[u8], left: &[u8; CELLS]) -> usize {
-    assert_eq!(rows.len(), spare.len(), "a place for every row");
-    assert!(left.iter().all(|&l| l <= 1), "a table of 0 and 1");
-    let highest = rows.iter().fold(0, |high, &row| high.max(row));
-    assert!(rows.is_empty() || usize::from(highest) < column.len(), "a bin for every row");
-    let (mut l, mut r) = (0, 0);
-    let mut take = |rows: &mut [u16], i: usize| {
-        // SAFETY: i < rows.len(); every row lies in the column, as asserted; l + r = i, so both are at most i.
-        unsafe {
-            let row = *rows.get_unchecked(i);
-            let go = usize::from(left[usize::from(*column.get_unchecked(usize::from(row)))]);
-            *rows.get_unchecked_mut(l) = row;
-            *spare.get_unchecked_mut(r) = row;
-            l += go;
-            r += 1 - go;
+impl Cut<'_> {
+    /// A byte for each row, and those that go right. No load here waits for another, so that many are under way at once.
+    fn gather(&self, rows: &[u16], bins: &mut [u8]) -> Span {
+        let ((groups, rest), (out, out_rest)) = (rows.as_chunks::<GROUP>(), bins.as_chunks_mut::<GROUP>());
+        let column = self.column;
+        for (rows, out) in groups.iter().zip(out) {
+            for (row, out) in rows.iter().zip(out) {
+                *out = column[usize::from(*row)];
+            }
         }
+        rest.iter().zip(out_rest).for_each(|(row, out)| *out = column[usize::from(*row)]);
+        self.rule.right(self.missing).unwrap_or_else(|| {
+            bins.iter_mut().for_each(|bin| *bin = u8::from(self.rule.goes_left(*bin, self.missing)));
+            Span::new(0, 1)
+        })
+    }
+}
+
+/// Rows of a register.
+const GROUP: usize = 8;
+
+/// Rows that go left first, both in order; gives how many go left.
+fn stable(level: Level, rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> usize {
+    let (done, mut r) = match level {
+        // SAFETY: the level has the instructions.
+        #[cfg(target_arch = "x86_64")]
+        level if level.has_avx2() => unsafe { groups(rows, spare, bins, right) },
+        _ => (0, 0),
     };
-    // Rows that lie close are there without being asked for.
-    let near = if rows.len() * SPARSE < column.len() { rows.len().saturating_sub(AHEAD) } else { 0 };
-    for i in 0..near {
-        prefetch(column.as_ptr().wrapping_add(usize::from(rows[i + AHEAD])));
-        take(rows, i);
+    for i in done..rows.len() {
+        (rows[i - r], spare[r]) = (rows[i], rows[i]);
+        r += usize::from(right.has(bins[i]));
     }
-    for i in near..rows.len() {
-        take(rows, i);
+    let left = rows.len() - r;
+    rows[left..].copy_from_slice(&spare[..r]);
+    left
+}
+
+/// The same for whole groups, those that go right left in `spare`; gives how many rows were looked at, and how many go right.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2,popcnt")]
+fn groups(rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> (usize, usize) {
+    use std::arch::x86_64::*;
+
+    /// By a mask of rows: the bytes of those rows, moved to the front.
+    static FRONT: [u128; 256] = {
+        let (mut out, mut mask) = ([0; 256], 1usize);
+        while mask < 256 {
+            out[mask] = out[mask & (mask - 1)] << 16 | (0x0100 + 0x0202 * mask.trailing_zeros() as u128);
+            mask += 1;
+        }
+        out
+    };
+    assert!(rows.len() == bins.len() && rows.len() <= spare.len(), "a bin and a place for every row");
+    let (shift, end) = (_mm_set1_epi8(right.shift), _mm_set1_epi8(right.end));
+    let (mut done, mut r) = (0, 0);
+    for bins in bins.as_chunks::<GROUP>().0 {
+        let mask =
+            _mm_movemask_epi8(_mm_cmpgt_epi8(end, _mm_add_epi8(_mm_cvtsi64_si128(i64::from_le_bytes(*bins)), shift))) as u8;
+        // SAFETY: r ≤ done, and done + GROUP rows are there in both lists, as asserted.
+        unsafe {
+            let group = _mm_loadu_si128(rows.as_ptr().add(done).cast());
+            let front = |mask: u8| _mm_shuffle_epi8(group, _mm_loadu_si128((&raw const FRONT[usize::from(mask)]).cast()));
+            _mm_storeu_si128(rows.as_mut_ptr().add(done - r).cast(), front(!mask));
+            _mm_storeu_si128(spare.as_mut_ptr().add(r).cast(), front(mask));
+        }
+        done += GROUP;
+        r += mask.count_ones() as usize;
     }
-    rows[l..].copy_from_slice(&spare[..r]);
-    l
+    (done, r)
 }
 
 #[cfg(test)]
@@ -131,28 +167,28 @@ mod tests {
     fn children_keep_the_order_of_rows() {
         let columns: Vec<Vec<u8>> =
             (0..3u32).map(|j| (0..1_000u32).map(|i| ((i * 7 + j * 91 * (i % 13)) % 256) as u8).collect()).collect();
-        let left =
-            |which: usize| -> [u8; CELLS] { std::array::from_fn(|bin| u8::from(bin % (which + 2) == 0 || bin < 30 * which)) };
-        // The second and third of nodes that the first makes, the fourth of one of theirs; features not in order.
-        let splits = [(0, 2), (2, 1), (1, 0), (4, 1)];
-        let rows = || (0..1_000u16).filter(|i| i % 5 != 0);
-        let mut partition = Partition::new(rows().collect());
-        partition.grow(&splits, |feature| &columns[feature], left);
-        let mut want: Vec<Vec<u16>> = vec![rows().collect()];
-        for (i, (node, feature)) in splits.into_iter().enumerate() {
-            let goes = |row: &u16| left(i)[usize::from(columns[feature][usize::from(*row)])] == 1;
-            let (l, r) = want[node].iter().copied().partition(goes);
+        let below = |bin, missing_left| Rule::Below { bin, missing_left };
+        // Of nodes that earlier ones make; features not in order; the last sends all rows left.
+        let cuts = [
+            (0, 2, below(127, true)),
+            (2, 1, Rule::Among([0x1234_5678_9abc_def0; 4])),
+            (1, 0, below(254, false)),
+            (4, 1, below(0, false)),
+            (8, 0, below(254, true)),
+        ];
+        let cuts = cuts.map(|(node, j, rule)| Cut { node, column: &columns[j], rule, missing: 255 });
+        let mut want: Vec<Vec<u16>> = vec![(0..1_000u16).filter(|i| i % 5 != 0).collect()];
+        for cut in cuts {
+            let (l, r) = want[cut.node].iter().partition(|row| cut.rule.goes_left(cut.column[usize::from(**row)], 255));
             want.extend([l, r]);
         }
-        assert_eq!(partition.nodes(), want.len());
-        assert!((0..want.len()).filter(|node| ![0, 1, 2, 4].contains(node)).all(|node| partition.node(node) == want[node]));
-        let mut one_by_one = Partition::new(rows().collect());
-        for (i, split) in splits.into_iter().enumerate() {
-            one_by_one.grow(&[split], |feature| &columns[feature], |_| left(i));
+        for level in Level::available() {
+            let (mut partition, mut one_by_one) = (Partition::new(want[0].clone()), Partition::new(want[0].clone()));
+            partition.grow(level, &cuts);
+            cuts.iter().for_each(|cut| one_by_one.grow(level, &[*cut]));
+            assert_eq!((partition.nodes(), partition.all()), (want.len(), one_by_one.all()));
+            assert!([3, 5, 6, 7, 9, 10].iter().all(|&node| partition.node(node) == want[node]));
+            assert!(partition.node(10).is_empty());
         }
-        assert_eq!(one_by_one.all(), partition.all());
-        partition.grow(&[(8, 0)], |_| &columns[0], |_| [1; CELLS]);
-        assert_eq!(partition.node(9), partition.node(8));
-        assert!(partition.node(10).is_empty() && partition.nodes() == 11);
     }
 }

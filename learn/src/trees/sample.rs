@@ -73,7 +73,8 @@ impl Keys {
 
     /// All keys, ascending.
     pub fn sorted(mut self) -> Vec<u64> {
-        self.keys.sort_unstable();
+        // They have come in ascending runs, which this sort merges.
+        self.keys.sort();
         self.keys
     }
 }
@@ -99,7 +100,8 @@ impl Serialize for Ascending<'_> {
 impl Serialize for Keys {
     /// Sorted, so that equal samples are equal bytes.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let sorted = self.clone().sorted();
+        let mut sorted = self.keys.clone();
+        sorted.sort_unstable();
         let zeros = sorted.iter().fold(ZERO, |all, key| all | key).trailing_zeros();
         (zeros, Ascending { keys: &sorted, zeros }, self.missing).serialize(serializer)
     }

@@ -3,6 +3,8 @@
 use std::ops::Range;
 
 use crate::algorithm::LearnError;
+use crate::kernels::Level;
+use crate::kernels::level::warm;
 use crate::shard::{EncodedShard, Schema, Segment};
 
 use super::bins::Bins;
@@ -15,6 +17,7 @@ use super::local::Context;
 use super::model::TreeModel;
 use super::partial::Extent;
 use super::queries::{NO_QUERY, Rows, query_slopes};
+use super::sieve::Sieve;
 use super::slopes::{Known, Slope, Summary, slopes};
 use super::survey::is_usable;
 use super::work::Bench;
@@ -115,7 +118,8 @@ impl Scored {
             if context.settings.forest {
                 self.bench.clear();
                 let (factor, output) = (1.0 / (trees / outputs) as f64, self.trees % outputs);
-                self.add_rows(&begin.bins, tree, factor, output, 0..self.binned.rows());
+                let rows = self.binned.rows();
+                Added::new(context, tree, factor)?.add(&self.binned, 0, &mut self.scores[output * rows..][..rows]);
                 self.trees += 1;
             } else {
                 self.add_next(context, shard)?;
@@ -134,7 +138,7 @@ impl Scored {
             self.scores.iter_mut().zip(lost).for_each(|(score, lost)| *score -= lost * share);
         }
         let weight = dropped.map_or(1.0, Dropped::share);
-        self.add_tree(&context.begin()?.bins, shard, context.tree(self.trees)?, (outputs, weight));
+        self.add_tree(context, shard, weight)?;
         self.trees += 1;
         Ok(())
     }
@@ -150,51 +154,46 @@ impl Scored {
         if self.lost.as_ref().is_some_and(|(own, _)| *own == round) {
             return Ok(());
         }
-        let (bins, rows) = (&context.begin()?.bins, self.binned.rows());
+        let rows = self.binned.rows();
         let mut lost = vec![0.0; self.scores.len()];
         for &(round, weight) in &dropped.trees {
             for (output, out) in lost.chunks_mut(rows.max(1)).enumerate() {
                 let tree = context.tree(round as usize * outputs + output)?;
-                add_rows(out, (bins, &self.binned), tree, weight, 0..rows);
+                Added::new(context, tree, weight)?.add(&self.binned, 0, out);
             }
         }
         self.lost = Some((round, lost));
         Ok(())
     }
 
-    /// Adds the next finished tree to the scores: by the partition where it is of this tree, else row by row.
-    fn add_tree(&mut self, bins: &Bins, shard: &EncodedShard, tree: &Grown, (outputs, weight): (usize, f64)) {
-        let output = self.trees % outputs;
-        let mut rest = 0..self.binned.rows();
-        if let Some(work) = self.bench.take(self.trees).filter(|w| w.splits >= tree.splits_then()) {
-            let scores = &mut self.scores[output * self.binned.rows()..];
-            for (node, split) in tree.split_of().iter().enumerate() {
-                if split.is_none() {
-                    let value = tree.values[node] * weight;
-                    work.partition.node(tree.node_then(node)).iter().for_each(|&row| scores[usize::from(row)] += value);
-                }
+    /// Adds the next finished tree to the scores: by the partition where it is of this tree, and a sieve is not quicker.
+    fn add_tree(&mut self, context: Context<'_>, shard: &EncodedShard, weight: f64) -> Result<(), LearnError> {
+        let (tree, rows) = (context.tree(self.trees)?, self.binned.rows());
+        let added = Added::new(context, tree, weight)?;
+        let scores = &mut self.scores[self.trees % context.objective.outputs() * rows..][..rows];
+        let Some(work) = self.bench.take(self.trees) else {
+            added.add(&self.binned, 0, scores);
+            return Ok(());
+        };
+        let is_whole = work.partition.rows() == shard.range(Segment::Train).len();
+        if work.splits < tree.splits_then() || (!is_whole && added.sieve.is_some()) {
+            added.add(&self.binned, 0, scores);
+        } else {
+            warm(scores);
+            for (node, _) in added.split_of.iter().enumerate().filter(|(_, split)| split.is_none()) {
+                let value = tree.values[node] * weight;
+                work.partition.node(tree.node_then(node)).iter().for_each(|&row| scores[usize::from(row)] += value);
             }
-            let is_whole = work.partition.rows() == shard.range(Segment::Train).len();
             if is_whole {
-                rest.start = shard.range(Segment::Train).end;
+                added.add(&self.binned, work.partition.rows(), scores);
             } else {
-                // The rows that it was not grown on.
-                let mut done = vec![false; rest.end];
+                let mut done = vec![false; rows];
                 work.partition.all().iter().for_each(|&row| done[usize::from(row)] = true);
-                self.add_rows(bins, tree, weight, output, rest.clone().filter(|&row| !done[row]));
-            }
-            self.bench.recycle(work);
-            if !is_whole {
-                return;
+                added.walk(&self.binned, (0..rows).filter(|&row| !done[row]), scores);
             }
         }
-        self.add_rows(bins, tree, weight, output, rest);
-    }
-
-    /// Adds a tree's values times a factor to some rows, row by row.
-    fn add_rows(&mut self, bins: &Bins, tree: &Grown, factor: f64, output: usize, rows: impl Iterator<Item = usize>) {
-        let scores = &mut self.scores[output * self.binned.rows()..];
-        add_rows(scores, (bins, &self.binned), tree, factor, rows);
+        self.bench.recycle(work);
+        Ok(())
     }
 
     /// Gradients of the scores, without what the next round is grown without, and losses of the scores as they are.
@@ -244,6 +243,11 @@ impl Scored {
     fn validation_loss(&self, context: Context<'_>, shard: &EncodedShard, target: &[f64]) -> f64 {
         let rows = shard.range(Segment::Validation);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
+        if !rows.is_empty() && rows.clone().all(|row| is_usable(target[row], weight(row))) {
+            let weight = shard.weight.as_ref().map(|w| &w[rows.clone()]);
+            let known = Known { target: &target[rows.clone()], weight, class_weight: None };
+            return slopes(context.level, context.objective, &self.scores[rows.start..], self.binned.rows(), known, &mut []).loss;
+        }
         let usable: Vec<usize> = rows.filter(|&row| is_usable(target[row], weight(row))).collect();
         if usable.is_empty() {
             return 0.0;
@@ -257,12 +261,42 @@ impl Scored {
     }
 }
 
-/// Adds a tree's values times a factor to numbers of some rows, row by row.
-fn add_rows(out: &mut [f64], (bins, binned): (&Bins, &Binned), tree: &Grown, factor: f64, rows: impl Iterator<Item = usize>) {
-    let split_of = tree.split_of();
-    for row in rows {
-        let leaf = leaf_of(&tree.splits, &split_of, bins, binned, row);
-        out[row] += tree.values[leaf] * factor;
+/// A tree whose values times a factor go to scores.
+struct Added<'a> {
+    level: Level,
+    bins: &'a Bins,
+    tree: &'a Grown,
+    factor: f64,
+    split_of: Vec<Option<u32>>,
+    sieve: Option<Sieve>,
+}
+
+impl<'a> Added<'a> {
+    fn new(context: Context<'a>, tree: &'a Grown, factor: f64) -> Result<Self, LearnError> {
+        let bins = &context.begin()?.bins;
+        Ok(Self {
+            level: context.level,
+            bins,
+            tree,
+            factor,
+            split_of: tree.split_of(),
+            sieve: Sieve::of_grown(tree, bins, factor),
+        })
+    }
+
+    /// To the scores of all rows from one on.
+    fn add(&self, binned: &Binned, first: usize, scores: &mut [f64]) {
+        match self.sieve.as_ref().zip(binned.columns().get(first..)) {
+            Some((sieve, bins)) => sieve.add(self.level, bins, binned.rows(), &mut scores[first..]),
+            None => self.walk(binned, first..scores.len(), scores),
+        }
+    }
+
+    /// To those of some rows, one by one.
+    fn walk(&self, binned: &Binned, rows: impl Iterator<Item = usize>, scores: &mut [f64]) {
+        for row in rows {
+            scores[row] += self.tree.values[leaf_of(&self.tree.splits, &self.split_of, self.bins, binned, row)] * self.factor;
+        }
     }
 }
 

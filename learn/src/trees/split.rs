@@ -13,8 +13,9 @@ use super::CELLS;
 use super::bins::{Bins, FeatureBins};
 use super::category;
 use super::grown::Rule;
-use super::histogram::{Pair, UNITS};
+use super::histogram::{FLUSH, Pair, UNITS};
 use super::params::Regularization;
+use super::screen::Screen;
 use super::sums::{Cells, Sums};
 
 /// Bins with rows up to which they are looked at one after the other.
@@ -113,10 +114,16 @@ pub fn best(
     let sides = Sides::new(rules, &node.whole);
     let (mut reader, mut met) = (node.sums.reader(), Vec::new());
     let has_few = matches!(node.sums, Sums::Few(_));
-    let mut best: Option<Candidate> = None;
+    let (mut best, mut screen): (Option<Candidate>, Option<Screen>) = (None, None);
     for &feature in features {
         let own = &bins.features[feature as usize];
         let at = feature as usize - node.first;
+        if let Some(screen) = screen.filter(|_| own.is_numeric())
+            && let Cells::Packed(cells) = reader.feature(at)
+            && !screen.passes(level, cells, own.count())
+        {
+            continue;
+        }
         if has_few || !own.is_numeric() {
             reader.met(at, &mut met);
         }
@@ -140,6 +147,8 @@ pub fn best(
         if let Some(Found { gain, rule, left, more_l2 }) = found.filter(is_better) {
             let right = [sides.total[0] - left[0], sides.total[1] - left[1]];
             best = Some(Candidate { gain, feature, rule, left, right, more_l2, lot: lot(feature), turn: 0 });
+            let pays = (FEW as u64..=FLUSH as u64).contains(&sides.rows) && drawn(feature).is_none();
+            screen = if pays { sides.screen(gain) } else { None };
         }
     }
     if let Some(Candidate { feature, rule: Rule::Below { bin, .. }, .. }) = &mut best
@@ -237,6 +246,13 @@ impl Sides {
         let noise = NOISE * units[0] * units[0] * node.rows as f64 / (node.total[1] as f64 * units[1]);
         out.floor = if noise > rules.min_split_gain { noise } else { rules.min_split_gain };
         out
+    }
+
+    /// What turns away features that cannot gain so much.
+    fn screen(&self, gain: f64) -> Option<Screen> {
+        let [g, h] = self.units;
+        // Within bounds a node may be worth less than nothing, and the sum would lose digits.
+        Screen::new(self.total, self.least, self.l2 / h, (gain + self.parent) / g * (h / g)).filter(|_| self.parent >= 0.0)
     }
 
     fn is_bounded(&self) -> bool {

@@ -144,7 +144,9 @@ fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
     for (bits, word) in bits.as_chunks_mut::<8>().0.iter_mut().zip(&words) {
         *bits = word.to_le_bytes();
     }
-    if widths[0] + widths[1] <= 8 {
+    if widths == [3, 3] {
+        put::<C, 8>(cells, &words, [3, 3], rest)
+    } else if widths[0] + widths[1] <= 8 {
         put::<C, 8>(cells, &words, widths, rest)
     } else {
         put::<C, MOST>(cells, &words, widths, rest)
@@ -154,6 +156,7 @@ fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
 }
 
 /// The cells whose bits are set, one after the other, each written as `WRITTEN` bytes.
+#[inline(always)]
 fn put<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths: [usize; 2], out: &mut [u8]) {
     let (size, shift) = (widths[0] + widths[1], 8 * widths[0] as u32);
     let mut at = 0;
@@ -170,11 +173,7 @@ fn put<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths: [usize
         at += size;
     };
     for (group, &word) in cells.as_chunks::<GROUP>().0.iter().zip(words) {
-        if word == u64::MAX {
-            group.iter().for_each(|&cell| one(cell));
-        } else {
-            set_bits(word, |i| one(group[i]));
-        }
+        set_bits(word, |i| one(group[i]));
     }
 }
 
@@ -205,32 +204,28 @@ fn read(bytes: &[u8]) -> Option<Histogram> {
     if !is_whole {
         return None;
     }
-    let sums =
-        if rows <= FLUSH as u64 { Sums::Packed(get(&words, widths, cells)) } else { Sums::Wide(get(&words, widths, cells)) };
+    let sums = match widths {
+        _ if rows > FLUSH as u64 => Sums::Wide(get(&words, widths, cells)),
+        // The usual ones, compiled for their widths.
+        [3, 3] => Sums::Packed(get(&words, [3, 3], cells)),
+        _ => Sums::Packed(get(&words, widths, cells)),
+    };
     Some(Histogram::of_sums(features, rows, sums))
 }
 
 /// The cells whose bits are set, the others empty.
+#[inline(always)]
 fn get<C: Cell>(words: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
     let mut out = vec![C::default(); words.len() * GROUP];
     let free = widths.map(|w| 64 - 8 * w as u32);
     let size = widths[0] + widths[1];
     let mut at = 0;
-    let mut next = || {
-        let (g, h) = if size <= 8 {
-            let both = number(bytes, at);
-            (both, both >> (8 * widths[0] as u32))
-        } else {
-            (number(bytes, at), number(bytes, at + widths[0]))
-        };
-        at += size;
-        C::of([(g << free[0]) as i64 >> free[0], (h << free[1] >> free[1]) as i64])
-    };
-    for (group, &word) in out.as_chunks_mut::<GROUP>().0.iter_mut().zip(words) {
-        if word == u64::MAX {
-            group.iter_mut().for_each(|cell| *cell = next());
-        } else {
-            set_bits(word, |i| group[i] = next());
+    for (group, mut word) in out.as_chunks_mut::<GROUP>().0.iter_mut().zip(words.iter().copied()) {
+        while word != 0 {
+            let g = number(bytes, at);
+            let h = if size <= 8 { g >> (8 * widths[0] as u32) } else { number(bytes, at + widths[0]) };
+            group[word.trailing_zeros() as usize] = C::of([(g << free[0]) as i64 >> free[0], (h << free[1] >> free[1]) as i64]);
+            (at, word) = (at + size, word & (word - 1));
         }
     }
     out

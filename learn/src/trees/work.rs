@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::kernels::Level;
 use crate::philox::Stream;
 use crate::shard::EncodedShard;
 
@@ -10,7 +11,7 @@ use super::boosting::Part;
 use super::grown::Split;
 use super::layout::Binned;
 use super::local::Context;
-use super::partition::Partition;
+use super::partition::{Cut, Partition};
 use super::slopes::{Slope, round};
 
 /// A tree under way.
@@ -28,11 +29,12 @@ pub(super) struct Work {
 
 impl Work {
     /// Applies the splits that it lacks.
-    pub(super) fn apply(&mut self, bins: &Bins, binned: &Binned, splits: &[Split]) {
-        let new = &splits[self.splits..];
-        let places: Vec<(usize, usize)> = new.iter().map(|split| (split.node as usize, split.feature as usize)).collect();
-        let left = |at: usize| new[at].rule.table(&bins.features[places[at].1]);
-        self.partition.grow(&places, |feature| binned.column(feature), left);
+    fn apply(&mut self, level: Level, bins: &Bins, binned: &Binned, splits: &[Split]) {
+        let cut = |&Split { node, feature, rule, .. }: &Split| {
+            let feature = feature as usize;
+            Cut { node: node as usize, column: binned.column(feature), rule, missing: bins.features[feature].missing() }
+        };
+        self.partition.grow(level, &splits[self.splits..].iter().map(cut).collect::<Vec<_>>());
         self.splits = splits.len();
     }
 }
@@ -115,7 +117,7 @@ impl Bench {
                 last = Some((round, sample));
             }
             if let Some(work) = self.works.iter_mut().find(|work| work.tree == tree) {
-                work.apply(bins, binned, &part.splits);
+                work.apply(context.level, bins, binned, &part.splits);
             }
         }
     }

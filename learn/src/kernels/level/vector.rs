@@ -45,6 +45,11 @@ pub(crate) fn prefetch<T>(address: *const T) {
     let _ = address;
 }
 
+/// Asks for all lines of what is about to be read in no order: memory gives them much sooner in theirs.
+pub(crate) fn warm<T>(values: &[T]) {
+    values.chunks((64 / size_of::<T>()).max(1)).for_each(|line| prefetch(line.as_ptr()));
+}
+
 /// Two elements without any instruction set: what machines other than x86-64 use.
 #[cfg(any(not(target_arch = "x86_64"), test))]
 #[derive(Clone, Copy)]

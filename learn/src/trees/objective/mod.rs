@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::queries::Ranking;
 use crate::kernels::LANES;
+use crate::kernels::each::Function;
 use crate::math;
 use crate::model::Task;
 use crate::query::{MOST_LABEL, Ranked};
@@ -138,8 +139,8 @@ impl Link {
         match self {
             Link::Identity => {}
             Link::Probability => scores.iter_mut().for_each(|x| *x = x.clamp(0.0, 1.0)),
-            Link::Logistic => scores.iter_mut().for_each(|x| *x = math::sigmoid(*x)),
-            Link::Log => scores.iter_mut().for_each(|x| *x = math::exp(*x)),
+            Link::Logistic => Function::Sigmoid.apply(scores),
+            Link::Log => Function::Exp.apply(scores),
             Link::Softmax => scores.chunks_exact_mut(outputs).for_each(softmax),
             Link::Shares => scores.chunks_exact_mut(outputs).for_each(shares),
             Link::Square => scores.iter_mut().for_each(|x| *x *= x.abs()),
