@@ -19,7 +19,7 @@ pub(super) const MAX_MESSAGE_BYTES: usize = 128 << 20;
 /// Largest side of a join that every task gets whole, bytes.
 const BROADCAST_BYTES: usize = 10 << 20;
 
-/// Rows to be exchanged that a task holds before it writes them, bytes.
+/// Rows to be exchanged that a task holds before it writes them, bytes: at most, and 2 MiB for each partition.
 const EXCHANGE_BYTES: usize = 32 << 20;
 /// Memory of a task from which it may build hash tables and exchange large batches, bytes: below it every row that is held
 /// beside what is counted matters.
@@ -66,11 +66,12 @@ pub(super) fn base() -> SessionConfig {
 pub(super) fn of(tuning: &Tuning) -> SessionConfig {
     let hash_joins = tuning.hash_joins && tuning.task_bytes >= AMPLE_BYTES;
     let broadcast = BROADCAST_BYTES.min(tuning.task_bytes / 16);
+    let run_bytes = EXCHANGE_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
     let mut config = base()
         .with_target_partitions(tuning.partitions)
         // What is exchanged is counted beside the memory of the task. Runs of this size are put in order in the caches of a
         // core, and copied behind each other by the system.
-        .set_usize("ballista.shuffle.sort_based.memory_limit_per_task_bytes", EXCHANGE_BYTES.min(tuning.task_bytes / 4))
+        .set_usize("ballista.shuffle.sort_based.memory_limit_per_task_bytes", run_bytes.min(tuning.task_bytes / 4))
         .set_usize("ballista.shuffle.sort_based.batch_size", exchange_rows(tuning.task_bytes))
         .ballista_restricted_configuration()
         .with_batch_size(batch_rows(tuning.task_bytes))
@@ -80,6 +81,10 @@ pub(super) fn of(tuning: &Tuning) -> SessionConfig {
         .with_ballista_broadcast_join_threshold_bytes(broadcast)
         .set_usize("datafusion.optimizer.hash_join_single_partition_threshold", broadcast);
     config.options_mut().execution.sort_spill_reservation_bytes = (tuning.task_bytes / 32).clamp(256 << 10, 10 << 20);
+    // Whole numbers are looked up by their place rather than their hash, at 4 bytes a place: keys that were dense in their table are less
+    // so once they are filtered and exchanged.
+    config.options_mut().execution.perfect_hash_join_min_key_density = 0.04;
+    config.options_mut().execution.perfect_hash_join_small_build_threshold = (tuning.task_bytes / 1024).min(1 << 20);
     if let Some(settings) = config.options_mut().extensions.get_mut::<QuerySettings>() {
         settings.copies = tuning.copies.clone().unwrap_or_default();
         settings.build_bytes = if hash_joins { tuning.task_bytes / 4 } else { 0 };

@@ -21,6 +21,7 @@ use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
 use sheaf_dataflow::physical::{self, PLANS_EXCHANGES, QuerySettings, Rules, after_modes, built_bytes, row_bytes};
 
 use super::exchanged::AcrossExchanges;
+use super::reduction::Reduce;
 
 /// The optimizer's rules for a query on workers.
 pub(super) fn distributed_rules() -> Rules {
@@ -30,6 +31,7 @@ pub(super) fn distributed_rules() -> Rules {
     };
     let mut rules: Rules = physical::rules().into_iter().map(across).collect();
     rules.insert(after_modes(&rules), Arc::new(ChooseJoins));
+    rules.insert(after_modes(&rules).saturating_sub(1), Arc::new(Reduce));
     rules
 }
 

@@ -37,6 +37,7 @@ mod neighbours;
 mod notes;
 mod polite;
 mod prepare;
+mod reduction;
 mod relay;
 mod runs;
 mod scheduler;

@@ -632,3 +632,30 @@ SELECT n_regionkey AS k FROM nation UNION ALL SELECT 7 UNION ALL SELECT 8
 
 -- name: constants_above_a_table
 SELECT 1 AS kind, sum(n) AS s FROM (SELECT 7 AS n UNION ALL SELECT n FROM readings) AS all_of_them UNION ALL SELECT 2, 0
+
+-- name: reduced_below_an_outer_join
+SELECT count(*) AS n, count(big) AS met FROM (
+  SELECT l_suppkey, big FROM lineitem LEFT JOIN (SELECT o_orderkey, o_totalprice AS big FROM orders WHERE o_totalprice > 300000) ON l_orderkey = o_orderkey
+) JOIN supplier ON s_suppkey = l_suppkey WHERE s_acctbal < 0;
+
+-- name: reduced_below_groups_of_an_outer_join
+SELECT p_partkey, n FROM part LEFT JOIN (SELECT l_partkey, count(*) AS n FROM lineitem WHERE l_quantity > 49 GROUP BY l_partkey) ON p_partkey = l_partkey
+WHERE p_size = 7;
+
+-- name: not_reduced_where_rows_need_no_partner
+SELECT l_suppkey, n FROM (SELECT l_suppkey, count(*) AS n FROM lineitem GROUP BY l_suppkey)
+WHERE NOT EXISTS (SELECT 1 FROM supplier WHERE s_suppkey = l_suppkey AND s_acctbal > 0);
+
+-- name: not_reduced_below_a_window
+SELECT s_suppkey, place FROM supplier JOIN (
+  SELECT l_suppkey, rank() OVER (ORDER BY count(*)) AS place FROM lineitem GROUP BY l_suppkey
+) ON s_suppkey = l_suppkey WHERE s_acctbal < 1000;
+
+-- name: not_reduced_below_a_limit
+SELECT s_suppkey, n FROM supplier JOIN (
+  SELECT l_suppkey, count(*) AS n FROM lineitem GROUP BY l_suppkey ORDER BY n, l_suppkey LIMIT 30
+) ON s_suppkey = l_suppkey WHERE s_acctbal < 4000;
+
+-- name: in_a_subquery_before_the_join
+SELECT o_orderstatus, count(*) AS n FROM orders JOIN lineitem ON o_orderkey = l_orderkey
+WHERE o_custkey IN (SELECT nullif(c_custkey % 100, 7) FROM customer) GROUP BY o_orderstatus;

@@ -1,0 +1,185 @@
+//! Semi-join reduction. The engine joins tables in the order in which they are written, so that rows are
+//! exchanged, joined and summed up which a small filtered table turns away in the end. Here that table is read once more, and turns them
+//! away where they are scanned. The join itself stays: no column changes its place, and no node has more rows than before.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{JoinType, NullEquality, Result};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::statistics::StatisticsContext;
+use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions, StatisticsArgs};
+use sheaf_dataflow::physical::built_bytes;
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// Rows of a join's side from which a stage more pays.
+const LEAST_ROWS: usize = 50_000;
+/// A table is read again for one with so many times its rows.
+const TIMES: usize = 4;
+
+/// Stands before joins have their sides and modes.
+#[derive(Debug)]
+pub(super) struct Reduce;
+
+impl PhysicalOptimizerRule for Reduce {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+        let whole = config.optimizer.hash_join_single_partition_threshold;
+        // From above: a table that was reduced reduces others.
+        let reduced = plan.transform_down(|node| {
+            let Some(join) = node.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(node)) };
+            if let Some(earlier) = earlier(join)? {
+                return Ok(Transformed::yes(earlier));
+            }
+            let (mut sides, mut changed) = ([Arc::clone(join.left()), Arc::clone(join.right())], false);
+            for keys in join.on().iter().filter_map(|(left, right)| Some([index(left)?, index(right)?])) {
+                let before = sides.clone();
+                for &side in needing_partners(join).iter().filter(|side| scanned(&before[**side]) >= LEAST_ROWS) {
+                    let Some(known) = keys_of(&before[1 - side], keys[1 - side], whole)? else { continue };
+                    if let Some(less) =
+                        reduced(&before[side], keys[side], &known, scanned(&known).saturating_mul(TIMES)..=usize::MAX, false)?
+                    {
+                        (sides[side], changed) = (less, true);
+                    }
+                }
+            }
+            Ok(if changed { Transformed::yes(over(node, sides.into())?) } else { Transformed::no(node) })
+        });
+        Ok(reduced?.data)
+    }
+
+    fn name(&self) -> &str {
+        "reduce"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// `key IN (SELECT …)` above joins, asked of the key's table instead where that is a small part of what they read.
+fn earlier(join: &HashJoinExec) -> Result<Option<Plan>> {
+    let is_plain =
+        join.filter().is_none() && join.fetch().is_none() && !join.contains_projection() && !needing_partners(join).is_empty();
+    let (JoinType::LeftSemi, [(left, right)], true) = (join.join_type(), join.on(), is_plain) else { return Ok(None) };
+    match (index(left), index(right), scanned(join.left())) {
+        (Some(column), Some(0), rows @ LEAST_ROWS..) => reduced(join.left(), column, join.right(), 0..=rows / TIMES, false),
+        _ => Ok(None),
+    }
+}
+
+/// The sides whose rows change nothing unless their key is one of the other side's.
+fn needing_partners(join: &HashJoinExec) -> &'static [usize] {
+    match join.join_type() {
+        _ if join.null_aware || join.null_equality() == NullEquality::NullEqualsNull => &[],
+        JoinType::Inner | JoinType::LeftSemi => &[0, 1],
+        JoinType::Left | JoinType::LeftAnti => &[1],
+        _ => &[],
+    }
+}
+
+fn index(expression: &Arc<dyn PhysicalExpr>) -> Option<usize> {
+    expression.downcast_ref::<Column>().map(Column::index)
+}
+
+/// The input and its column that a column is a copy of, where leaving out the rows of a value there leaves out just those here.
+fn origin(node: &Plan, column: usize) -> Option<(usize, usize)> {
+    if node.fetch().is_some() {
+        return None;
+    }
+    if let Some(projection) = node.downcast_ref::<ProjectionExec>() {
+        return Some((0, index(&projection.expr()[column].expr)?));
+    }
+    if let Some(filter) = node.downcast_ref::<FilterExec>() {
+        return filter.projection().is_none().then_some((0, column));
+    }
+    if let Some(aggregate) = node.downcast_ref::<AggregateExec>() {
+        let groups = Some(aggregate.group_expr()).filter(|groups| groups.is_single() && aggregate.limit_options().is_none())?;
+        return Some((0, index(&groups.expr().get(column)?.0)?));
+    }
+    let join = node.downcast_ref::<HashJoinExec>().filter(|join| !join.contains_projection())?;
+    match (join.join_type(), column.checked_sub(join.left().schema().fields().len())) {
+        (JoinType::RightSemi, _) => Some((1, column)),
+        (JoinType::Inner | JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti, None) => Some((0, column)),
+        (JoinType::Inner, Some(column)) => Some((1, column)),
+        _ => None,
+    }
+}
+
+/// Whether rows are left out, of a plan that only scans a table, filters it and reduces it; `None` of any other.
+fn filters(node: &Plan) -> Option<bool> {
+    let is_reduction = node.downcast_ref::<HashJoinExec>().is_some_and(|join| *join.join_type() == JoinType::RightSemi);
+    match node.children()[..] {
+        _ if node.fetch().is_some() => None,
+        [] if node.is::<DataSourceExec>() => Some(false),
+        [input] if node.is::<ProjectionExec>() => filters(input),
+        [input] if node.is::<FilterExec>() => filters(input).map(|_| true),
+        [keys, input] if is_reduction => filters(keys).and(filters(input)).map(|_| true),
+        _ => None,
+    }
+}
+
+/// Rows of all tables below a node; very many where that is not known.
+fn scanned(node: &Plan) -> usize {
+    if !node.children().is_empty() {
+        return node.children().into_iter().map(scanned).fold(0, usize::saturating_add);
+    }
+    let known = StatisticsContext::new().compute(node.as_ref(), &StatisticsArgs::new()).ok();
+    known.and_then(|known| known.num_rows.get_value().copied()).unwrap_or(usize::MAX)
+}
+
+fn column_of(node: &Plan, column: usize) -> Arc<dyn PhysicalExpr> {
+    Arc::new(Column::new(node.schema().field(column).name(), column))
+}
+
+/// One column with all values of a node's column, and maybe more: from a filtered table that every task may have `whole`.
+fn keys_of(node: &Plan, column: usize, whole: usize) -> Result<Option<Plan>> {
+    let field = Arc::clone(&node.schema().fields()[column]);
+    match (filters(node), origin(node, column)) {
+        (Some(true), _) if scanned(node) < whole / size_of::<u64>() => {
+            let keys = ProjectionExec::try_new([(column_of(node, column), field.name().clone())], Arc::clone(node))?;
+            Ok((built_bytes(node.as_ref())? < whole).then(|| Arc::new(keys) as Plan))
+        }
+        (None, Some((input, column))) => keys_of(node.children()[input], column, whole),
+        _ => Ok(None),
+    }
+}
+
+/// The node without rows whose column has none of the keys, if that `spares` a join or an aggregate some, and the table that the column
+/// comes from has so many `rows`.
+fn reduced(node: &Plan, column: usize, keys: &Plan, rows: RangeInclusive<usize>, spares: bool) -> Result<Option<Plan>> {
+    if filters(node).is_some() {
+        // Floats that are one group may be two keys.
+        if !spares || !rows.contains(&scanned(node)) || node.schema().field(column).data_type().is_floating() {
+            return Ok(None);
+        }
+        let (on, nulls) = (vec![(column_of(keys, 0), column_of(node, column))], NullEquality::NullEqualsNothing);
+        let mode = if filters(keys).is_some() && scanned(keys) < scanned(node) {
+            PartitionMode::CollectLeft
+        } else {
+            PartitionMode::Auto
+        };
+        let join =
+            HashJoinExec::try_new(Arc::clone(keys), Arc::clone(node), on, None, &JoinType::RightSemi, None, mode, nulls, false)?;
+        return Ok(Some(Arc::new(join)));
+    }
+    let Some((input, column)) = origin(node, column) else { return Ok(None) };
+    let mut inputs: Vec<Plan> = node.children().into_iter().cloned().collect();
+    let spares = spares || node.is::<HashJoinExec>() || node.is::<AggregateExec>();
+    let Some(less) = reduced(&inputs[input], column, keys, rows, spares)? else { return Ok(None) };
+    inputs[input] = less;
+    over(Arc::clone(node), inputs).map(Some)
+}
+
+fn over(node: Plan, inputs: Vec<Plan>) -> Result<Plan> {
+    node.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
+}
