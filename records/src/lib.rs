@@ -33,7 +33,7 @@ pub fn now_ns() -> i64 {
 }
 
 /// Rises, with a changelog entry, whenever the same job may give other bits.
-pub const NUMERIC_VERSION: u32 = 5;
+pub const NUMERIC_VERSION: u32 = 6;
 
 /// What gives other bits from each numeric version on.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
@@ -44,6 +44,8 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
     "trees learn from few rows and have thresholds in the middle of their gaps; forests draw other splits and grow deeper; \
      logistic regressions go over to Newton's steps where L-BFGS does not converge; groups stay on one side of a split; some joins, \
      windows and subqueries gave wrong rows before",
+    "k-means chooses its first centres among means of rows; extra trees draw all splits of categories as often; \
+     partitions that a query excludes have no say in the types of columns",
 ];
 
 /// Version of the format of models; those of version 1 are read too.

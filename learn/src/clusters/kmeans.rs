@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::assign::{Assigned, Known, add, assign};
 use super::model::ClusterModel;
 use super::points::{Space, nearest, point, square};
-use super::seeds::{Draw, centres};
+use super::seeds::{Draw, centres, move_to_means};
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress, Report};
 use crate::algorithms::scaling::numeric_slots;
 use crate::kernels::{Design, Level};
@@ -21,6 +21,8 @@ const OVERSAMPLING: usize = 2;
 const TOGETHER: u32 = 3;
 /// Most numbers of all centres together.
 const MOST: usize = 1 << 24;
+/// Most numbers of the drawn points for which rows are summed up.
+const MOST_SUMS: usize = 1 << 20;
 
 /// Clusters to be found.
 #[derive(Debug, Clone)]
@@ -92,8 +94,8 @@ pub enum Message {
 pub enum Partial {
     /// Drawn rows; in the first round what is known of all.
     Draw(Box<Drawn>),
-    /// Weights.
-    Weigh(Vec<f64>),
+    /// Of each drawn point the weight of its rows, and their weighted sum unless that takes too much room.
+    Weigh(Vec<f64>, Vec<f64>),
     /// Of each start.
     Assign(Vec<Assigned>),
     /// The shard cannot be read as the schema says.
@@ -127,7 +129,10 @@ impl Merge for Partial {
                 left.bad.iter_mut().zip(right.bad).for_each(|(l, r)| *l += r);
                 left.bad_weights += right.bad_weights;
             }
-            (Partial::Weigh(left), Partial::Weigh(right)) => add(left, &right),
+            (Partial::Weigh(weights, sums), Partial::Weigh(more, more_sums)) => {
+                add(weights, &more);
+                add(sums, &more_sums);
+            }
             (Partial::Assign(left), Partial::Assign(right)) => left.iter_mut().zip(right).for_each(|(l, r)| l.merge(r)),
             _ => *self = Partial::Fault("partials of two different steps met".into()),
         }
@@ -204,6 +209,24 @@ impl KMeans {
             }
         });
         Ok(Partial::Draw(Box::new(out)))
+    }
+
+    fn weigh(&self, shard: &EncodedShard, local: &Local) -> Result<Partial, LearnError> {
+        let (design, weight) = self.rows(shard)?;
+        let (points, width, weight) =
+            (local.points as usize, design.width, |row: usize| weight.map_or(1.0, |weight| weight[row]));
+        let (mut weights, mut sums) = (vec![0.0; points], Vec::new());
+        local.nearest.iter().enumerate().for_each(|(row, (place, _))| weights[*place as usize] += weight(row));
+        if points * width <= MOST_SUMS {
+            sums.resize(points * width, 0.0);
+            Space::of(&self.schema).each_block(self.level, &design, (&[], &vec![0.0; width]), |at, rows, block, _| {
+                for (lane, (place, _)) in local.nearest[at..at + rows].iter().enumerate() {
+                    let (sums, weight) = (&mut sums[*place as usize * width..][..width], weight(at + lane));
+                    sums.iter_mut().zip(block.iter()).for_each(|(sum, line)| *sum += weight * line[lane]);
+                }
+            });
+        }
+        Ok(Partial::Weigh(weights, sums))
     }
 
     /// What the rows of a shard come to for each start.
@@ -336,13 +359,7 @@ impl Algorithm for KMeans {
         }
         let answer = match message {
             Message::Draw(round) => self.drawn(*round, shard, local),
-            Message::Weigh => self.rows(shard).map(|(_, weight)| {
-                let mut weights = vec![0.0; local.points as usize];
-                for (row, (place, _)) in local.nearest.iter().enumerate() {
-                    weights[*place as usize] += weight.map_or(1.0, |weight| weight[row]);
-                }
-                Partial::Weigh(weights)
-            }),
+            Message::Weigh => self.weigh(shard, local),
             Message::Assign(..) => self.rows(shard).map(|_| Partial::Assign(local.assigned.clone())),
         };
         Some(answer.unwrap_or_else(|e| Partial::Fault(e.to_string())))
@@ -366,8 +383,11 @@ impl Algorithm for KMeans {
                     state.phase = Phase::Weigh;
                 }
             }
-            (Phase::Weigh, Some(Partial::Weigh(weights))) => {
-                let found = centres(&state.drawn.concat(), &weights, self.schema.width(), self.k, self.starts, self.seed);
+            (Phase::Weigh, Some(Partial::Weigh(weights, sums))) => {
+                // A drawn row has all its noise, and was drawn for lying far out: the mean of its rows stands for them better.
+                let (mut points, width) = (state.drawn.concat(), self.schema.width());
+                move_to_means(&mut points, &sums, &weights, width);
+                let found = centres(&points, &weights, width, self.k, self.starts, self.seed);
                 let found = found.ok_or_else(|| {
                     let different = weights.iter().filter(|weight| **weight > 0.0).count();
                     LearnError::param(

@@ -1,5 +1,5 @@
 //! First centres: k-means‖ (Bahmani, Moseley, Vattani, Kumar, Vassilvitskii, "Scalable k-means++", 2012). A few rounds draw rows that lie
-//! far from those before them; the drawn points, weighted by the rows that they stand for, are then clustered by k-means++.
+//! far from those before them; the means of the rows nearest to each, with their weights, are then clustered by k-means++.
 
 use serde::{Deserialize, Serialize};
 
@@ -87,6 +87,14 @@ pub(super) fn centres(
     Some(found.into_iter().take(starts).map(|(_, centres)| centres).collect())
 }
 
+/// Moves each point that has a weight to its weighted sum divided by that.
+pub(super) fn move_to_means(points: &mut [f64], sums: &[f64], weights: &[f64], width: usize) {
+    let each = points.chunks_exact_mut(width).zip(sums.chunks_exact(width)).zip(weights);
+    for ((point, sum), weight) in each.filter(|(_, weight)| **weight > 0.0) {
+        point.iter_mut().zip(sum).for_each(|(x, sum)| *x = sum / weight);
+    }
+}
+
 impl Points<'_> {
     fn each(&self) -> impl Iterator<Item = (&[f64], f64)> {
         self.all.chunks_exact(self.width).zip(self.weights.iter().copied())
@@ -99,11 +107,7 @@ impl Points<'_> {
         for _ in 0..STEPS {
             let (_, sums, weights) = &best;
             let mut next = centres.clone();
-            for ((centre, sum), weight) in next.chunks_exact_mut(self.width).zip(sums.chunks_exact(self.width)).zip(weights) {
-                if *weight > 0.0 {
-                    centre.iter_mut().zip(sum).for_each(|(c, s)| *c = s / weight);
-                }
-            }
+            move_to_means(&mut next, sums, weights, self.width);
             let found = self.assign(&next);
             if found.0 >= best.0 {
                 break;

@@ -61,16 +61,11 @@ fn has(words: &[u64; CELLS / 64], bin: u8) -> bool {
 
 /// The bins of [`drawn`]; there are some with rows.
 pub fn drawn_bins(met: &[(u8, Pair)], count: usize, bits: u64) -> [u64; CELLS / 64] {
-    let is_bin = |bit: usize| u64::from(bit <= count);
-    let mut words: [u64; CELLS / 64] = std::array::from_fn(|w| {
-        let used = (0..64).fold(0, |all, bit| all | is_bin(64 * w + bit) << bit);
-        mixed(bits, w as u64) & used
-    });
-    let first = met[0].0;
-    if met.iter().all(|(bin, _)| has(&words, *bin) == has(&words, first)) {
-        words[usize::from(first) / 64] ^= 1 << (first % 64);
-    }
-    words
+    let used = |w: usize| u64::MAX.checked_shr((64 * w + 63).saturating_sub(count) as u32).unwrap_or(0);
+    let draw = |attempt: usize| std::array::from_fn(|w| mixed(bits, (attempt * CELLS / 64 + w) as u64) & used(w));
+    let parts = |words: &[u64; CELLS / 64]| met.len() < 2 || met.iter().any(|(bin, _)| has(words, *bin) != has(words, met[0].0));
+    // Drawn again rather than mended, so that all ways to part them are as likely.
+    (0..64).map(draw).find(parts).unwrap_or_default()
 }
 
 /// More bits from drawn ones: the steps of SplitMix64.
@@ -292,5 +287,15 @@ mod tests {
         cells[..3].copy_from_slice(&[[10_000, 400_000], [-60_000, 400_000], [50_000, 400_000]]);
         let found = best(&rules(), &sides(&cells, 1.0), &met(&cells), 3);
         assert!(found.is_some_and(|f| f.rule == set([1]) && f.more_l2 == 0.0));
+    }
+
+    #[test]
+    fn each_of_three_categories_is_drawn_apart_as_often() {
+        let (met, mut alone) = ([0, 1, 2].map(|bin| (bin, [1, 1])), [0; 3]);
+        for bits in 0..3_000 {
+            let left = drawn_bins(&met, 3, bits)[0] & 7;
+            alone[if left.count_ones() == 1 { left } else { !left }.trailing_zeros() as usize] += 1;
+        }
+        assert!(alone.iter().all(|times| (900..1_100).contains(times)), "{alone:?}");
     }
 }
