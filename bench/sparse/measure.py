@@ -1,12 +1,14 @@
 """Wide and sparse data: click logs, short texts, and a profile, beside scikit-learn and DuckDB.
 
     pip install scikit-learn==1.9.1 pyarrow duckdb==2.0.1
-    python measure.py PROGRAM [clicks|texts|profile]... [--rows N]
+    python measure.py PROGRAM [clicks|texts|profile|wide]... [--rows N]
 
 Prints CPU seconds of all processes, wall time and test AUC. Every measurement reads Parquet and ends with its result.
+`wide`, only where it is named, trains on 10,000,000 rows hashed into 2^20 columns and prints each worker's peak memory (Linux).
 """
 
 import argparse
+import contextlib
 import json
 import pathlib
 import resource
@@ -59,13 +61,49 @@ def ours(program: str, folder: pathlib.Path, job: str) -> str:
     return f"AUC {result['metrics']['test']['auc']:.4f}"
 
 
+def worker_peaks(parent: int) -> dict[int, int]:
+    """The most resident memory so far, in KiB, of each process that another has started."""
+    peaks = {}
+    for status in pathlib.Path("/proc").glob("[0-9]*/status"):
+        # A process may end while it is looked at.
+        with contextlib.suppress(OSError, KeyError):
+            facts = dict(line.split(":", 1) for line in status.read_text().splitlines())
+            if int(facts["PPid"]) == parent:
+                peaks[int(facts["Pid"])] = int(facts["VmHWM"].split()[0])
+    return peaks
+
+
+def wide(program: str, folder: pathlib.Path, job: str) -> str:
+    """Runs a job on two workers of 1 GiB, and gives its test AUC and their peaks."""
+    (folder / "job.yaml").write_text(job)
+    run = [program, "run", "job.yaml", "--quiet", "-o", "json", "--workers", "2", "--memory", "1GiB"]
+    peaks: dict[int, int] = {}
+    with (folder / "result.json").open("w") as out, subprocess.Popen(run, cwd=folder, stdout=out) as process:
+        while process.poll() is None:
+            peaks |= worker_peaks(process.pid)
+            time.sleep(0.2)
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, run)
+    auc = json.loads((folder / "result.json").read_text())["metrics"]["test"]["auc"]
+    return f"AUC {auc:.4f}, peaks of workers {sorted(peak // 1024 for peak in peaks.values())} MiB"
+
+
+def make_clicks(program: str, out: pathlib.Path, rows: int) -> None:
+    """Click logs of 13 numbers and 26 texts."""
+    make = [program, "data", "generate", "click-logs", "--rows", str(rows), "--seed", "7", "--out", str(out), "--quiet"]
+    subprocess.run(make, check=True, capture_output=True)
+
+
 def fitted(x: object, y: np.ndarray) -> str:
-    """A logistic regression with scikit-learn's defaults; a tenth of the rows tests."""
+    """A logistic regression with scikit-learn's defaults, so at most 100 steps; a tenth of the rows tests."""
     from sklearn.linear_model import LogisticRegression
     from sklearn.metrics import roc_auc_score
+    from threadpoolctl import threadpool_limits
 
     test = np.random.default_rng(0).random(len(y)) < 0.1
-    model = LogisticRegression(max_iter=1000).fit(x[~test], y[~test])  # type: ignore[index]
+    # Sparse products take one thread; those of BLAS would only add the CPU time of their waiting.
+    with threadpool_limits(1):
+        model = LogisticRegression().fit(x[~test], y[~test])  # type: ignore[index]
     return f"AUC {roc_auc_score(y[test], model.decision_function(x[test])):.4f}, {model.n_iter_[0]} steps"  # type: ignore[index]
 
 
@@ -113,11 +151,14 @@ def main() -> None:
     asked = parser.parse_args()
     program, folder = str(pathlib.Path(asked.program).resolve()), pathlib.Path(tempfile.mkdtemp())
     if {"clicks", "profile"} & set(asked.what):
-        rows = str(asked.rows or 500_000)
-        make = [program, "data", "generate", "click-logs", "--rows", rows, "--seed", "7", "--out", str(folder / "clicks"), "--quiet"]
-        subprocess.run(make, check=True, capture_output=True)
+        make_clicks(program, folder / "clicks", asked.rows or 500_000)
+    logs = "{" + ", ".join(f"i{i}: ln(1 + i{i})" for i in range(1, 14)) + "}"
+    if "wide" in asked.what:
+        with tempfile.TemporaryDirectory() as own:
+            make_clicks(program, pathlib.Path(own) / "clicks", asked.rows or 10_000_000)
+            job = CLICKS.replace("{LOGS}", logs).replace("262144", str(2**20))
+            measure("wide, sheaf", lambda: wide(program, pathlib.Path(own), job), resource.RUSAGE_CHILDREN)
     if "clicks" in asked.what:
-        logs = "{" + ", ".join(f"i{i}: ln(1 + i{i})" for i in range(1, 14)) + "}"
         measure("clicks, sheaf", lambda: ours(program, folder, CLICKS.replace("{LOGS}", logs)), resource.RUSAGE_CHILDREN)
         measure("clicks, scikit-learn", lambda: clicks_by_sklearn(folder), resource.RUSAGE_SELF)
     if "texts" in asked.what:

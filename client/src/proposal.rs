@@ -211,6 +211,11 @@ fn roles(rows: u64, columns: &[&ColumnFacts], target: &Target, key: Option<&str>
     if !ignored.is_empty() {
         role("ignore", format!("[{}]", ignored.join(", ")), "a guess: almost another text in every row");
     }
+    // Only its owner knows whether the future is predicted, and the role asks for another split: so it stands as a comment.
+    if let Some(time) = columns.iter().filter(free).find(|column| column.is_time() && column.in_range && column.filled == rows) {
+        let why = "a guess: to test on the latest rows, take this line in and write `by: time` in `split`";
+        let _ = writeln!(out, "  # time: {}  # {why}", scalar(&time.name));
+    }
     out
 }
 
@@ -298,6 +303,7 @@ mod tests {
             "  key: order_id  # a guess",
             "  group: \"customer id\"  # a guess",
             "  ignore: [note]  # a guess",
+            "  # time: sold  # a guess",
             "  - date_parts: {columns: sold, parts: [month, day_of_week, hour]}",
             "train: {algorithm: gradient_boosting, objective: squared_error}",
         ] {

@@ -80,6 +80,23 @@ pub enum Source {
     Query(Vec<QueryTable>),
 }
 
+impl Source {
+    /// Format that the user's files are read as; none for rows of our own.
+    pub(crate) fn format(&self) -> Option<Format> {
+        match self {
+            Self::Parquet => Some(Format::Parquet),
+            Self::Csv(_) => Some(Format::Csv),
+            Self::Rows(format) => Some(*format),
+            Self::Sink | Self::Query(_) => None,
+        }
+    }
+
+    /// How fields are written, where they are text.
+    pub(crate) fn text(&self) -> Option<&CsvOptions> {
+        if let Self::Csv(options) = self { Some(options) } else { None }
+    }
+}
+
 /// A table of a query, pinned.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,6 +1,10 @@
 //! What any rows look like, in this process: a profile of every column, and what columns say of one that is to be predicted. Rows
 //! are read once for every 64 columns and never held; the same rows in the same order give the same numbers.
 
+mod closer;
+
+pub use closer::{Histogram, Weighted};
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -25,7 +29,7 @@ use crate::query::local::Local;
 use crate::rowid::RowValues;
 use crate::stores::Stores;
 use crate::target::{TargetKind, TargetSpec};
-use crate::view::{CompiledView, Output, Source, View};
+use crate::view::{CompiledView, Output, RowIds, Source, View};
 
 /// Rows that are looked at together.
 const SHARD_ROWS: usize = 65_536;
@@ -42,7 +46,7 @@ const MOSTLY_MISSING: f64 = 0.95;
 const NEARLY_ALL: f64 = 0.97;
 
 /// What is known of some rows.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub struct Described {
     /// Number of rows.
     pub rows: u64,
@@ -57,6 +61,12 @@ pub struct Described {
     /// Rows whose other columns stand there with another target, too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<u64>,
+    /// Where the values of numbers, dates and times lie, where that was asked for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub histograms: Vec<Histogram>,
+    /// The columns of numbers by the weights of their rows, where there are such.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub weighted: Vec<Weighted>,
     /// What deserves a look.
     pub warnings: Vec<String>,
 }
@@ -91,6 +101,12 @@ pub struct Asked {
     pub target: Option<String>,
     /// Whether rows that stand there twice are counted.
     pub duplicates: bool,
+    /// Bins of a histogram of each column of numbers, dates or times.
+    pub bins: Option<u16>,
+    /// The column that says how much a row counts in means, variances and histograms.
+    pub weight: Option<String>,
+    /// The column that says when a row is; absent: the job's.
+    pub time: Option<String>,
 }
 
 impl Rows<'_> {
@@ -116,12 +132,12 @@ impl Rows<'_> {
         for column in &mut columns {
             column.data_type = typed.iter().find(|(name, _)| *name == column.name).map_or_else(String::new, |(_, ty)| ty.name());
         }
-        let mut out =
-            Described { rows, warnings: odd(rows, &columns), columns, target: Vec::new(), duplicates: None, conflicts: None };
+        let mut out = Described { rows, warnings: odd(rows, &columns), columns, ..Described::default() };
         out.warnings.extend(vectors.iter().map(|(name, _)| format!("`{name}` holds vectors, which are not described")));
         if let Some(target) = &asked.target {
             self.told(target, &typed, &mut out).await?;
         }
+        self.closer(asked, &typed, &mut out).await?;
         if asked.duplicates {
             self.again(asked.target.as_deref(), &schema, &mut out).await?;
         }
@@ -188,13 +204,16 @@ impl Rows<'_> {
         if profile.missing > 0 {
             out.warnings
                 .push(format!("`{target}` has no value in {} of {} rows: leave them out to learn it", profile.missing, out.rows));
+        }
+        let known = out.rows - profile.missing;
+        if known == 0 {
             return Ok(());
         }
         let classes = (profile.exact && profile.distinct <= MOST_CLASSES).then(|| classes(profile, *data_type)).flatten();
         for met in profile.top.iter().filter(|_| classes.is_some() && profile.distinct < 10) {
-            let share = met.rows as f64 / out.rows.max(1) as f64;
+            let share = met.rows as f64 / known as f64;
             if share < RARE {
-                out.warnings.push(format!("`{target}` is rarely {}: {} rows of {}", shown(&met.value), met.rows, out.rows));
+                out.warnings.push(format!("`{target}` is rarely {}: {} rows of {known}", shown(&met.value), met.rows));
             }
         }
         let kind = classes.map_or(TargetKind::Number, |values| TargetKind::Multiclass { values });
@@ -214,7 +233,9 @@ impl Rows<'_> {
         };
         let outputs = typed.iter().filter_map(output).collect();
         let spec = TargetSpec { column: target.to_owned(), data_type: *data_type, kind };
-        let view = View { outputs, target: Some(spec), ..View::of(typed.to_vec()) };
+        // Ids of a column leave out the rows in which it has no value.
+        let row_ids = if profile.missing > 0 { RowIds::OfColumns(vec![target.to_owned()]) } else { RowIds::Without };
+        let view = View { outputs, target: Some(spec), row_ids, ..View::of(typed.to_vec()) };
         let found = self.run(&view, "relations", json!({"limit": MOST_VALUES})).await?;
         let found: RelationsOutput = serde_json::from_value(found).map_err(|e| DataError::internal("relations", e))?;
         let told = |(column, relation): (String, Relation)| {

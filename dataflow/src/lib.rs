@@ -18,6 +18,7 @@ mod load;
 pub mod look;
 pub mod matrix;
 pub mod measures;
+pub mod microseconds;
 mod operators;
 pub mod optimizer;
 mod params;

@@ -44,6 +44,7 @@ impl Matrix {
         let mut out = View::scoring(&self.pipeline).inputs();
         out.extend(self.carried.iter().cloned());
         out.extend(self.split.as_ref().and_then(SplitRule::reads).map(str::to_owned));
+        out.extend(self.split.as_ref().and_then(SplitRule::folds_by).map(str::to_owned));
         out.sort();
         out.dedup();
         out

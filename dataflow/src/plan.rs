@@ -14,11 +14,11 @@ use crate::reading::{self, BY_FIRST_RULES};
 use crate::rowwise::Rowwise;
 use crate::sql::{self, Query, QueryShape, TableShape, ViewText};
 use crate::stores::Stores;
-use crate::table::{self, OpenTable};
+use crate::table::{self, OpenTable, Question};
 use crate::types::{self, ColumnSpec};
 
 pub use general::General;
-use sheaf_job::{Job, JobError};
+use sheaf_job::{ErrorKind, Job, JobError};
 
 /// What deserves attention where rows are materialised without a key and split: said here where the query engine computes them, and
 /// by whoever counts where a filter keeps so little that the rest is written once.
@@ -95,7 +95,7 @@ fn wants_shuffled(job: &Job, planned: &Planned) -> bool {
 /// New rows have no label: a query that asks for it cannot prepare them.
 fn without_target(error: DataError, job: &Job) -> DataError {
     let DataError::Job(mut error) = error else { return error };
-    if job.columns.target.as_ref().is_some_and(|target| error.message.contains(&format!("column `{target}` not found"))) {
+    if matches!(&error.kind, ErrorKind::UnknownColumn(name) if job.columns.target.as_ref() == Some(name)) {
         let more =
             "it is `columns.target`: rows without it are scored as prepared rows, by `sheaf predict --input` or `predict.from`";
         error.hint = Some(error.hint.map_or_else(|| more.to_owned(), |hint| format!("{hint}; {more}")));
@@ -106,23 +106,25 @@ fn without_target(error: DataError, job: &Job) -> DataError {
 /// `shuffled`: the query engine writes the rows, in the order of what they hold.
 async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> Result<Planned, DataError> {
     let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
-    let (mut open, mut views) = (Vec::new(), Vec::new());
+    let (mut of_files, mut views) = (Vec::new(), Vec::new());
     for (i, table) in job.tables.iter().enumerate() {
         if !table.again && job.tables[..i].iter().any(|t| t.name == table.name) {
             return Err(JobError::at(format!("tables.{}", table.name), "the table name stands twice").into());
         }
         match &table.sql {
             Some(sql) => views.push(View { name: table.name.clone(), sql: sql.clone(), again: table.again }),
-            None => open.push((table.name.clone(), table::open(stores, table).await?)),
+            None => of_files.push(table),
         }
     }
     let (path, text) = match &job.prepare {
         Some(text) => ("prepare".to_owned(), text.clone()),
         None => (format!("tables.{}", last.name), sql::whole_table(&last.name)),
     };
+    let texts = sql::view_texts(&views);
+    let question = Question { sql: &text, views: &texts, params: &job.params, now_ns, whole: checked(job) };
+    let mut open = table::open_for(stores, &of_files, &question).await?;
     let shapes: Vec<_> = open.iter().map(|(name, table)| shape(name, table)).collect();
     let session = stores.session(now_ns);
-    let texts = sql::view_texts(&views);
     let query = sql::plan(&session, &shapes, &texts, &text, &job.params, now_ns, &path).await?.unordered(&path);
     if query.tables.is_empty() {
         return Err(JobError::at(path, "the query reads no table of the job").hint("SELECT … FROM one of `tables`").into());
@@ -151,6 +153,12 @@ async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> R
     let warnings = [odd, query.warnings.clone(), warnings(job, &query, dataset.key.is_empty(), needs)].concat();
     let rows = dataset.rows();
     Ok(Planned { schema: Arc::clone(&compiled.schema), dataset, rows, needs, explain, warnings, now_ns, general: None })
+}
+
+/// The tables that checks may read.
+fn checked(job: &Job) -> Vec<String> {
+    let names = job.tables.iter().map(|table| table.name.clone());
+    names.filter(|name| job.checks.iter().any(|check| checks::may_read(check, name))).collect()
 }
 
 /// What deserves attention in the tables that a query reads.

@@ -116,9 +116,7 @@ pub fn tables(job: &Job, planned: &Dataset) -> Vec<TableReading> {
         Source::Query(tables) => {
             tables.iter().map(|table| one(&table.name, table.format_of_files(), table.csv.as_ref(), &table.columns)).collect()
         }
-        Source::Csv(options) => vec![one(&planned.table, Format::Csv, Some(options), &planned.table_columns)],
-        Source::Rows(format) => vec![one(&planned.table, *format, None, &planned.table_columns)],
-        Source::Parquet | Source::Sink => vec![one(&planned.table, Format::Parquet, None, &planned.table_columns)],
+        source => vec![one(&planned.table, source.format().unwrap_or(Format::Parquet), source.text(), &planned.table_columns)],
     }
 }
 

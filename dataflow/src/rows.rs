@@ -8,6 +8,7 @@ use sheaf_learn::drift::Tally;
 
 use crate::features::FitError;
 use crate::matrix::{CompiledMatrix, Matrix};
+use crate::microseconds;
 use crate::prepared::PreparedShard;
 use crate::score::{CompiledScorer, Scorer};
 
@@ -21,6 +22,8 @@ pub enum Rows {
     Features(Box<Matrix>),
     /// Predictions.
     Scores(Box<Scorer>),
+    /// One of these with its times in [`microseconds`].
+    InMicroseconds(Box<Rows>),
 }
 
 impl Rows {
@@ -30,6 +33,7 @@ impl Rows {
             Rows::Prepared => None,
             Rows::Features(matrix) => Some(matrix.inputs()),
             Rows::Scores(scorer) => Some(scorer.inputs()),
+            Rows::InMicroseconds(rows) => rows.inputs(),
         }
     }
 
@@ -39,6 +43,7 @@ impl Rows {
             Rows::Prepared => CompiledRows::Prepared(prepared),
             Rows::Features(matrix) => CompiledRows::Features(Box::new(matrix.compile(prepared, session)?)),
             Rows::Scores(scorer) => CompiledRows::Scores(Box::new(scorer.compile(prepared, session)?)),
+            Rows::InMicroseconds(rows) => CompiledRows::InMicroseconds(Box::new(rows.compile(prepared, session)?)),
         })
     }
 }
@@ -51,6 +56,8 @@ pub enum CompiledRows {
     Features(Box<CompiledMatrix>),
     /// Predictions.
     Scores(Box<CompiledScorer>),
+    /// One of these with its times in [`microseconds`].
+    InMicroseconds(Box<CompiledRows>),
 }
 
 impl CompiledRows {
@@ -60,6 +67,7 @@ impl CompiledRows {
             CompiledRows::Prepared(schema) => SchemaRef::clone(schema),
             CompiledRows::Features(matrix) => matrix.schema(),
             CompiledRows::Scores(scorer) => scorer.schema(),
+            CompiledRows::InMicroseconds(rows) => microseconds::schema(&rows.schema()),
         }
     }
 
@@ -68,6 +76,7 @@ impl CompiledRows {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => usize::MAX,
             CompiledRows::Scores(scorer) => scorer.rows_at_once(),
+            CompiledRows::InMicroseconds(rows) => rows.rows_at_once(),
         }
     }
 
@@ -76,17 +85,24 @@ impl CompiledRows {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => 0,
             CompiledRows::Scores(scorer) => scorer.bytes_at_once(),
+            CompiledRows::InMicroseconds(rows) => rows.bytes_at_once(),
         }
     }
 
     /// The count of no rows, if they are watched.
     pub fn tally(&self) -> Option<Tally> {
-        let CompiledRows::Scores(scorer) = self else { return None };
-        scorer.tally()
+        match self {
+            CompiledRows::Prepared(_) | CompiledRows::Features(_) => None,
+            CompiledRows::Scores(scorer) => scorer.tally(),
+            CompiledRows::InMicroseconds(rows) => rows.tally(),
+        }
     }
 
     /// As [`CompiledRows::make`], counting into a [`CompiledRows::tally`].
     pub fn make_counting(&self, shard: &PreparedShard, tally: &mut Option<Tally>) -> Result<RecordBatch, FitError> {
+        if let CompiledRows::InMicroseconds(rows) = self {
+            return Ok(microseconds::rows(&rows.make_counting(shard, tally)?));
+        }
         let made = self.make(shard)?;
         if let (CompiledRows::Scores(scorer), Some(tally)) = (self, tally) {
             scorer.count(&shard.batch, &made, tally)?;
@@ -100,6 +116,7 @@ impl CompiledRows {
             CompiledRows::Prepared(_) => Ok(shard.batch.clone()),
             CompiledRows::Features(matrix) => matrix.make(shard),
             CompiledRows::Scores(scorer) => scorer.score(&shard.batch),
+            CompiledRows::InMicroseconds(rows) => Ok(microseconds::rows(&rows.make(shard)?)),
         }
     }
 }

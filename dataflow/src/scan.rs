@@ -19,7 +19,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
@@ -43,14 +43,17 @@ use object_store::ObjectMeta;
 
 pub(crate) use self::facts::Facts;
 use self::facts::Known;
-use crate::dataset::Source;
 use crate::error::DataError;
+use crate::formats;
 use crate::functions::from_text::{How, from_text};
 use crate::pin::PinnedFile;
 use crate::stores::Stores;
 use crate::table::{self, OpenTable, Partitions};
 use crate::types::{self, ColumnSpec};
-use sheaf_job::CsvOptions;
+use sheaf_job::{CsvOptions, Format};
+
+/// A plan that gives the rows of files.
+pub(crate) type Scanned = QueryResult<Arc<dyn ExecutionPlan>>;
 
 /// What a query engine scans a pinned table by. Nothing is read yet.
 pub(crate) fn provider(stores: &Stores, name: &str, table: &OpenTable) -> Result<Arc<dyn TableProvider>, DataError> {
@@ -60,9 +63,7 @@ pub(crate) fn provider(stores: &Stores, name: &str, table: &OpenTable) -> Result
         return Ok(Arc::new(EmptyTable::new(table::planning_schema(&table.columns))));
     };
     let url = pinned::url(first)?;
-    if !matches!(table.source, Source::Parquet | Source::Csv(_) | Source::Rows(_)) {
-        return Err(internal("materialised rows are read by the shard reader"));
-    }
+    let format = table.source.format().ok_or_else(|| internal("materialised rows are read by the shard reader"))?;
     let files = table.files.iter().map(|file| located(stores, file, &url)).collect::<Result<Vec<_>, _>>()?;
     Ok(Arc::new(Pinned {
         name: name.to_owned(),
@@ -70,7 +71,8 @@ pub(crate) fn provider(stores: &Stores, name: &str, table: &OpenTable) -> Result
         files,
         columns: table.columns.clone(),
         schema: table::planning_schema(&table.columns),
-        source: table.source.clone(),
+        format,
+        text: table.source.text().cloned().unwrap_or_default(),
         known: table.facts.known(&table.columns, table.partitions.columns.len())?,
         partitions: table.partitions.clone(),
     }))
@@ -85,13 +87,15 @@ fn located(stores: &Stores, file: &PinnedFile, url: &ObjectStoreUrl) -> Result<O
 
 /// A pinned table.
 #[derive(Debug, Clone)]
-struct Pinned {
+pub(crate) struct Pinned {
     name: String,
     url: ObjectStoreUrl,
     files: Vec<ObjectMeta>,
     columns: Vec<ColumnSpec>,
     schema: SchemaRef,
-    source: Source,
+    format: Format,
+    /// How fields are written, where they are text.
+    text: CsvOptions,
     known: Known,
     partitions: Partitions,
 }
@@ -112,7 +116,8 @@ impl TableProvider for Pinned {
 
     /// Conditions only skip files and row groups; they are evaluated above the scan all the same.
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> QueryResult<Vec<TableProviderFilterPushDown>> {
-        let skips = |filter: &Expr| self.is_about_paths(filter) || (self.source == Source::Parquet && self.prunable(filter));
+        let skips =
+            |filter: &Expr| self.is_about_paths(filter) || (formats::of(self.format).skips_rows() && self.prunable(filter));
         let answer = |filter: &&Expr| match skips(filter) {
             true => TableProviderFilterPushDown::Inexact,
             false => TableProviderFilterPushDown::Unsupported,
@@ -132,17 +137,7 @@ impl TableProvider for Pinned {
             .map_err(|e| DataFusionError::External(Box::new(e)))?;
         let (about_paths, filters): (Vec<Expr>, Vec<Expr>) = filters.iter().cloned().partition(|f| self.is_about_paths(f));
         let table = self.narrowed(state, about_paths)?;
-        match &self.source {
-            Source::Parquet => table.scan_parquet(state, columns, &filters, limit),
-            Source::Csv(options) => table.scan_text(state, options, columns, limit),
-            Source::Rows(format) => {
-                let source = rows::RowSource::try_new(*format, self.in_files(Arc::clone))?;
-                table.data_source(state, Arc::new(source), columns, limit)
-            }
-            Source::Sink | Source::Query(_) => {
-                Err(DataFusionError::Internal("materialised rows are read by the shard reader".to_owned()))
-            }
-        }
+        formats::of(self.format).scan(&table, state, columns, &filters, limit)
     }
 }
 
@@ -157,12 +152,8 @@ impl Pinned {
     /// The table with those files alone for which such conditions hold; with one if there is none.
     fn narrowed(&self, state: &dyn Session, conditions: Vec<Expr>) -> QueryResult<Cow<'_, Self>> {
         let Some(condition) = conjunction(conditions) else { return Ok(Cow::Borrowed(self)) };
-        let schema = Arc::new(Schema::new(self.partitions.fields()));
-        let value = |at: usize| self.partitions.values.iter().map(move |values| values[at].clone());
-        let column = |at: usize| ScalarValue::iter_to_array(value(at));
-        let columns = (0..schema.fields().len()).map(column).collect::<QueryResult<Vec<_>>>()?;
-        let files = RecordBatch::try_new(Arc::clone(&schema), columns)?;
-        let holds = state.create_physical_expr(condition, &DFSchema::try_from(schema)?)?.evaluate(&files)?;
+        let files = self.partitions.batch()?;
+        let holds = state.create_physical_expr(condition, &DFSchema::try_from(files.schema())?)?.evaluate(&files)?;
         let holds = holds.into_array(files.num_rows())?;
         let mut kept: Vec<usize> =
             (0..files.num_rows()).filter(|at| holds.is_valid(*at) && holds.as_boolean().value(*at)).collect();
@@ -176,7 +167,14 @@ impl Pinned {
         Ok(Cow::Owned(table))
     }
 
-    fn scan_parquet(
+    /// Whole files by a source of ours.
+    pub(crate) fn scan_rows(&self, state: &dyn Session, format: Format, columns: Vec<usize>, limit: Option<usize>) -> Scanned {
+        let source = rows::RowSource::try_new(format, self.in_files(Arc::clone))?;
+        self.data_source(state, Arc::new(source), columns, limit)
+    }
+
+    /// Row groups by the engine's own source.
+    pub(crate) fn scan_parquet(
         &self,
         state: &dyn Session,
         columns: Vec<usize>,
@@ -214,13 +212,13 @@ impl Pinned {
     }
 
     /// Text columns, and above them what they mean.
-    fn scan_text(
+    pub(crate) fn scan_text(
         &self,
         state: &dyn Session,
-        options: &CsvOptions,
         columns: Vec<usize>,
         limit: Option<usize>,
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
+        let options = &self.text;
         let text = |field: &Arc<Field>| Arc::new(Field::new(field.name(), DataType::Utf8, true));
         let engine = EngineCsv {
             has_header: Some(options.header),

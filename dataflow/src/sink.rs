@@ -4,6 +4,7 @@
 //! content. With a query column, rows stand by the hash of their query first, so that those of a query stand side by side,
 //! and a row group is a shard. File order, row groups and chunks of the input leave no trace.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::sync::Arc;
 
@@ -380,9 +381,11 @@ impl Sorted {
         let batch = RecordBatch::try_new(Arc::clone(&schema), columns).map_err(failed)?;
         let properties = WriterProperties::builder()
             .set_compression(Compression::SNAPPY)
-            .set_max_row_group_row_count(Some(groups.iter().copied().max().unwrap_or(0).max(group_rows)))
-            .build();
-        let mut writer = ArrowWriter::try_new(Vec::new(), schema, Some(properties)).map_err(failed)?;
+            .set_max_row_group_row_count(Some(groups.iter().copied().max().unwrap_or(0).max(group_rows)));
+        let plain = schema.fields().iter().zip(batch.columns()).filter(|(_, column)| never_repeats(column));
+        let properties =
+            plain.fold(properties, |all, (field, _)| all.set_column_dictionary_enabled(field.name().as_str().into(), false));
+        let mut writer = ArrowWriter::try_new(Vec::new(), schema, Some(properties.build())).map_err(failed)?;
         let mut first = 0;
         for group in &groups {
             writer.write(&batch.slice(first, *group)).map_err(failed)?;
@@ -393,6 +396,19 @@ impl Sorted {
         let groups = groups.into_iter().map(|rows| rows as u64).collect();
         Ok(Encoded { bytes, groups, content: self.content })
     }
+}
+
+/// Whether a column looks as if a dictionary would hold each of its values once: making it took a tenth of a job's time.
+fn never_repeats(column: &ArrayRef) -> bool {
+    const LOOKED_AT: usize = 256;
+    let first: HashSet<u64> = match column.data_type() {
+        DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(LOOKED_AT).map(f64::to_bits).collect(),
+        DataType::Float32 => {
+            column.as_primitive::<Float32Type>().iter().flatten().take(LOOKED_AT).map(|x| x.to_bits().into()).collect()
+        }
+        _ => return false,
+    };
+    first.len() == LOOKED_AT
 }
 
 /// Row numbers by the hash of their place, then by content.

@@ -60,6 +60,9 @@ pub enum SplitRule {
         /// Validation rows train as well.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         joined: bool,
+        /// Folds that training rows are drawn into.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        folds: Option<DrawnFolds>,
     },
     /// By a time; rows between two segments are left out.
     Time {
@@ -68,6 +71,15 @@ pub enum SplitRule {
         /// Where the segments are.
         bounds: Bounds,
     },
+}
+
+/// Folds of a split that draws nothing else.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DrawnFolds {
+    seed: u64,
+    count: u32,
+    /// Rows with one value of this column stay together; absent: each is drawn by its id.
+    group: Option<String>,
 }
 
 fn is_zero(folds: &u32) -> bool {
@@ -103,10 +115,12 @@ impl SplitRule {
                 let (seed, query) = (seed.unwrap_or(job.seed), query.clone().or_else(|| group.clone()));
                 SplitRule::Random { seed, test: *test, validation: *validation, query, folds: folds.unwrap_or(0) }
             }
-            Some(Split::Column { column, train, validation, test, joined }) => {
+            Some(Split::Column { column, train, validation, test, folds, joined }) => {
                 let value = |given: &Option<String>, segment: Segment| given.clone().unwrap_or_else(|| segment.name().into());
                 let values = [value(train, Segment::Train), value(validation, Segment::Validation), value(test, Segment::Test)];
-                SplitRule::Column { column: column.clone(), values, joined: *joined }
+                let group = job.columns.query.clone().or_else(|| job.columns.group.clone());
+                let folds = folds.map(|count| DrawnFolds { seed: job.seed, count, group });
+                SplitRule::Column { column: column.clone(), values, joined: *joined, folds }
             }
             Some(Split::Time(split)) => {
                 let column = split.column.clone().or_else(|| job.columns.time.clone()).unwrap_or_default();
@@ -144,6 +158,24 @@ impl SplitRule {
     /// Whether the rule reads row ids.
     pub(crate) fn reads_row_ids(&self) -> bool {
         matches!(self, SplitRule::Random { query: None, .. } | SplitRule::Strata { .. })
+            || matches!(self, SplitRule::Column { folds: Some(DrawnFolds { group: None, .. }), .. })
+    }
+
+    /// The prepared column that folds are drawn by, where it is another than that of [`Self::reads`].
+    pub(crate) fn folds_by(&self) -> Option<&str> {
+        match self {
+            SplitRule::Column { folds: Some(folds), .. } => folds.group.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// The places with the folds of a split by column; `groups` is the column of [`Self::folds_by`].
+    pub(crate) fn with_folds(&self, places: Places, row_ids: &[u128], groups: Option<&ArrayRef>) -> Result<Places, FitError> {
+        let SplitRule::Column { folds: Some(drawn), .. } = self else { return Ok(places) };
+        let groups = groups.map(queries::ids).transpose().map_err(|e| FitError::Data(e.to_string()))?;
+        let fold = Folds::new(drawn.seed, "fold", drawn.count);
+        let folds = groups.as_deref().unwrap_or(row_ids).iter().map(|id| fold.of(*id)).collect();
+        Ok(Places { folds, of: drawn.count, ..places })
     }
 
     /// Where each of `rows` rows stands; `column` is the column that the rule reads, if it does.
@@ -166,7 +198,7 @@ impl SplitRule {
                 return by_class(column, (Cells::new(*seed), *folds, cuts), classes, row_ids);
             }
             (SplitRule::Time { column, bounds }, Some(times)) => return by_time(column, *bounds, times),
-            (SplitRule::Column { column, values, joined }, Some(text)) => {
+            (SplitRule::Column { column, values, joined, .. }, Some(text)) => {
                 let place = |segment| if *joined && segment == Segment::Validation { Segment::Train } else { segment };
                 by_text(column, values, text)?.into_iter().map(place).collect()
             }
@@ -424,7 +456,7 @@ mod tests {
     #[test]
     fn an_unknown_value_is_named() {
         let values = Segment::ALL.map(|s| s.name().to_string());
-        let rule = SplitRule::Column { column: "part".into(), values, joined: false };
+        let rule = SplitRule::Column { column: "part".into(), values, joined: false, folds: None };
         let text: ArrayRef = Arc::new(StringArray::from(vec!["train", "holdout", "holdout", "test"]));
         let error = rule.places(4, &[], Some(&text)).err().unwrap().to_string();
         assert!(error.starts_with("split column `part` is `holdout` in 2 of 4 rows"), "{error}");

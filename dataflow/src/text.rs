@@ -34,6 +34,9 @@ pub(crate) use guess::Guess;
 pub use packing::Packing;
 pub(crate) use packing::text;
 
+/// What helps where files cannot be one table.
+const APART: &str = "name each kind of file as a table of its own by a glob, and unite them in SQL";
+
 /// What a pass over all files found.
 #[derive(Debug)]
 pub(crate) struct Scan {
@@ -83,8 +86,9 @@ pub(crate) async fn found_out(
     at: &str,
 ) -> Result<CsvOptions, DataError> {
     let mut out = CsvOptions { lenient: true, ..options.clone() };
-    let (mut delimiter, mut first) = (None, None);
-    for file in files {
+    // Each header once, and which of them each file has.
+    let (mut delimiter, mut headers, mut header_of) = (None, Vec::<Names>::new(), Vec::new());
+    for file in files.iter_mut() {
         let tabs = file.path.to_ascii_lowercase().split('.').any(|part| part == "tsv" || part == "tab");
         let usual = if tabs { b'\t' } else { b',' };
         let (mut packing, head) = packing::look(&file.open(stores)?, options, at).await?;
@@ -93,17 +97,28 @@ pub(crate) async fn found_out(
         out.quote = out.quote.or(layout.quote.map(char::from));
         let own = char::from(layout.delimiter);
         let how = CsvOptions { delimiter: Some(own), ..out.clone() };
-        if let Ok(Names { names, .. }) = names(layout::after(&head.text, layout.skip), &how) {
-            packing.order = order::Order::of(first.get_or_insert_with(|| names.clone()), &names, &how);
-        }
+        let header: Option<usize> = names(layout::after(&head.text, layout.skip), &how).ok().map(|header| {
+            let place = headers.iter().position(|known| *known == header).unwrap_or(headers.len());
+            if place == headers.len() {
+                headers.push(header);
+            }
+            place
+        });
+        header_of.push(header);
         file.packing = (packing != Packing::default()).then_some(packing);
         // A file without rows has nothing to say.
         if !head.text.is_empty() && *delimiter.get_or_insert(own) != own {
             let message = format!("fields are separated by {own:?}, in the files before by {:?}", delimiter.unwrap_or(','));
-            return Err(DataError::input(&file.location, message));
+            return Err(DataError::input(&file.location, format!("{message}; {APART}")));
         }
     }
     out.delimiter = options.delimiter.or(delimiter).or(Some(','));
+    let orders = order::united(&headers, &out);
+    for (file, header) in files.iter_mut().zip(header_of) {
+        if let Some(order) = header.and_then(|header| orders[header].clone()) {
+            file.packing.get_or_insert_default().order = Some(order);
+        }
+    }
     Ok(out)
 }
 
@@ -143,7 +158,8 @@ pub(crate) async fn scan(
         if *to == DataType::Utf8 && !wanted.declared(name) { guess.warning(name) } else { None }
     };
     let taken = if is_said { Vec::new() } else { guess::taken_for_thousands(&options, &seen.names, &seen.guesses) };
-    let warnings = seen.warnings.iter().cloned().chain(columns.clone().zip(&typed).filter_map(odd)).chain(taken).collect();
+    let warnings = seen.warnings.iter().cloned().chain(columns.clone().zip(&typed).filter_map(odd)).chain(taken);
+    let warnings = warnings.chain(order::lacking(&files)).collect();
     let missing =
         |((nulls, guess), to): ((&u64, &Guess), &DataType)| nulls + if *to == DataType::Utf8 { 0 } else { guess.missing };
     let nulls = seen.nulls.iter().zip(&seen.guesses).zip(&typed).map(missing).collect();
@@ -213,7 +229,7 @@ impl Seen {
                 (seen.names, seen.warnings) = (text.names.clone(), std::mem::take(&mut text.warnings));
             } else if seen.names != text.names {
                 let message = format!("the columns {} are not those of {}", text.names.join(", "), files[0].location);
-                return Err(DataError::input(&file.location, message));
+                return Err(DataError::input(&file.location, format!("{message}; {APART}")));
             }
             seen.multiline |= text.multiline;
             if options.lenient && seen.beside.is_none() {
@@ -373,15 +389,16 @@ impl Text {
     }
 }
 
-/// What an error about numbers of fields may come of.
+/// What an error may come of, in a file whose records differ in their numbers of fields.
 pub(crate) async fn advised(stores: &Stores, files: &[PinnedFile], options: &CsvOptions, error: DataError) -> DataError {
     let DataError::Input { what, message } = error else { return error };
-    let may_help = ["number of fields", "are not those of"].iter().any(|text| message.contains(text));
-    let of = |file: &&PinnedFile| file.location == what && may_help;
+    let of = |file: &&PinnedFile| file.location == what;
     let found = async {
         let file = files.iter().find(of)?;
         let (_, head) = packing::look(&file.open(stores).ok()?, options, "").await.ok()?;
-        if let Some(line) = blank_line(&head.text, &message) {
+        let skip = file.packing.as_ref().map_or(0, |packing| packing.skip);
+        let (line, is_blank) = layout::first_uneven(&head.text, skip, options)?;
+        if is_blank {
             return Some(format!("line {line} holds nothing but blanks: remove it"));
         }
         layout::advice(&head, options, options.delimiter.map_or(b',', |delimiter| delimiter as u8))
@@ -392,16 +409,8 @@ pub(crate) async fn advised(stores: &Stores, files: &[PinnedFile], options: &Csv
     }
 }
 
-/// The line that a message is about, if there is nothing in it but blanks.
-fn blank_line(text: &[u8], message: &str) -> Option<usize> {
-    let line: usize = message.split_once("for line ")?.1.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
-    let found = text.split(|byte| *byte == b'\n').nth(line.checked_sub(1)?)?;
-    // DOS ended files with the byte 26.
-    let is_blank = found.iter().all(|byte| byte.is_ascii_whitespace() || *byte == 26);
-    (!found.is_empty() && is_blank).then_some(line)
-}
-
 /// The header of a file.
+#[derive(PartialEq)]
 struct Names {
     names: Vec<String>,
     warnings: Vec<String>,

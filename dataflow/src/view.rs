@@ -149,7 +149,7 @@ impl View {
         let mut out = self.lowered().1;
         let target = self.target.as_ref().map(|t| t.column.as_str());
         let roles = [target, self.weight.as_deref(), self.offset.as_deref(), self.query.as_deref(), self.split.reads()];
-        out.extend(roles.into_iter().flatten().map(String::from));
+        out.extend(roles.into_iter().flatten().chain(self.split.folds_by()).map(String::from));
         if let RowIds::OfColumns(columns) = &self.row_ids {
             out.extend(columns.iter().cloned());
         }

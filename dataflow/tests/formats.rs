@@ -15,11 +15,14 @@ use arrow::util::pretty::pretty_format_batches;
 use arrow_avro::writer::AvroWriter;
 use futures::TryStreamExt;
 use serde_json::{Value, json};
+use sheaf_dataflow::delta::write::{self, Added, Addition};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::inspect::inspect;
+use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::query::local::{Local, LocalOptions};
 use sheaf_dataflow::query::{QueryProgress, QueryRequest, RunQueries};
-use sheaf_job::{Format, Table};
+use sheaf_dataflow::reading;
+use sheaf_job::{ErrorKind, Format, Job, Table};
 use tokio::sync::watch;
 
 use support::{Folder, NOW_NS, write_parquet};
@@ -250,4 +253,189 @@ async fn a_delta_table_has_the_rows_that_its_log_counts() {
 fn crc32(bytes: &[u8]) -> u32 {
     let step = |crc: u32| if crc & 1 == 1 { (crc >> 1) ^ 0xEDB8_8320 } else { crc >> 1 };
     !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), |crc, _| step(crc)))
+}
+
+fn put(folder: &Folder, path: &str, bytes: impl AsRef<[u8]>) {
+    fs::create_dir_all(folder.path(path).parent().unwrap()).unwrap();
+    fs::write(folder.path(path), bytes).unwrap();
+}
+
+/// A job over the table `t`, by the newest rules.
+fn job(folder: &Folder, path: &str, sql: &str) -> Job {
+    Job { tables: vec![Table::at("t", folder.location(path))], prepare: Some(sql.to_owned()), ..Job::named("test") }
+}
+
+/// Its prepared rows, as a table for people.
+async fn prepared(folder: &Folder, job: &Job) -> String {
+    let dataset = support::ready(folder, job).await;
+    let shards = support::read_all(&dataset, &folder.stores).await;
+    pretty_format_batches(&[support::concat(&shards)]).unwrap().to_string()
+}
+
+async fn said(folder: &Folder, path: &str) -> String {
+    inspect(&folder.stores, &Table::at("t", folder.location(path))).await.unwrap().warnings.join("\n")
+}
+
+#[tokio::test]
+async fn a_damaged_file_in_an_excluded_partition_does_not_matter() {
+    let folder = Folder::new();
+    write_parquet(&folder.path("p/shop=007/a.parquet"), &batch(1, 3), 5);
+    put(&folder, "p/shop=A1/bad.parquet", "damaged, and long enough");
+    put(&folder, "c/shop=007/a.csv", "id,x\n1,1\n2,1\n3,1\n");
+    put(&folder, "c/shop=A1/bad.csv", "id,x\n1,2,3\n");
+    for path in ["p", "c"] {
+        for (from, rows) in [
+            ("t WHERE shop = '007' AND id > 1", 2),
+            ("t WHERE shop = 'none'", 0),
+            ("t AS a JOIN t AS b ON a.id = b.id WHERE a.shop LIKE '0%' AND b.shop <> 'A1'", 3),
+        ] {
+            let found = ask(&folder, path, &format!("SELECT count(*) AS n FROM {from}")).await.unwrap();
+            assert!(found.contains(&format!("| {rows} |")), "{from}\n{found}");
+        }
+        for sql in [
+            "SELECT * FROM t WHERE shop = '007'",
+            "SELECT id FROM t WHERE shop = '007' OR id = 1",
+            "SELECT id FROM t WHERE shop = '007' UNION ALL SELECT id FROM t",
+            "SELECT a.id FROM t AS a JOIN t AS b ON a.id = b.id WHERE a.shop = '007'",
+            "SELECT a.id FROM t AS a LEFT JOIN t AS b ON a.id = b.id WHERE a.shop = '007' AND b.shop IS NULL",
+        ] {
+            let error = ask(&folder, path, sql).await.unwrap_err().to_string();
+            assert!(error.contains("shop=A1/bad."), "{sql}\n{error}");
+        }
+        let job = job(&folder, path, "SELECT shop FROM t WHERE shop < 'A'");
+        let warnings = plan(&job, &folder.stores, NOW_NS).await.unwrap().warnings.join("\n");
+        assert!(warnings.contains("1 of 2 files are not opened"), "{warnings}");
+        // The type is that of all folders.
+        assert_eq!(prepared(&folder, &job).await.matches("| 007 ").count(), 3);
+    }
+}
+
+#[tokio::test]
+async fn all_files_are_opened_where_the_others_leave_a_doubt() {
+    let folder = Folder::new();
+    put(&folder, "t/y=1/a.csv", "id,x\n1,1\n");
+    put(&folder, "t/y=2/a.csv", "id,x,late\n2,0.5,7\n");
+    put(&folder, "held/y=1/a.csv", "id,y\n1,1\n");
+    put(&folder, "held/y=2/a.csv", "id,y\n2,1\n");
+    for (path, value, expected) in [("t", "count(late)", "| 0 |"), ("t", "x / 2", "| 0.5 |"), ("held", "count(*)", "| 2 |")] {
+        let found = ask(&folder, path, &format!("SELECT {value} AS v FROM t WHERE y = 1")).await.unwrap();
+        assert!(found.contains(expected), "{value}\n{found}");
+    }
+}
+
+#[tokio::test]
+async fn partition_columns_have_the_types_of_training_and_of_the_job() {
+    let folder = Folder::new();
+    for path in ["old/shop=007", "old/shop=A1", "new/shop=007"] {
+        write_parquet(&folder.path(&format!("{path}/a.parquet")), &batch(1, 1), 5);
+    }
+    let [mut old, mut new] = ["old", "new"].map(|path| job(&folder, path, "SELECT shop FROM t"));
+    let read = reading::tables(&old, &plan(&old, &folder.stores, NOW_NS).await.unwrap().dataset);
+    assert!(prepared(&folder, &new).await.contains("| 7 "));
+    assert!(prepared(&folder, &reading::remembered(new.clone(), &read)).await.contains("| 007 "));
+    new.tables[0].schema.insert("shop".into(), "utf8".into());
+    assert!(prepared(&folder, &new).await.contains("| 007 "));
+    old.tables[0].schema.insert("shop".into(), "int64".into());
+    let error = support::plan_error(&folder, &old).await.to_string();
+    assert!(error.contains("the folder `shop=A1` is not of the type int64"), "{error}");
+}
+
+#[tokio::test]
+async fn what_a_folder_says_in_vain_is_told() {
+    let folder = Folder::new();
+    write_parquet(&folder.path("t/id=9/a.parquet"), &batch(1, 1), 5);
+    assert!(said(&folder, "t").await.contains("column `id` stands in files and in the names of folders"));
+    write_parquet(&folder.path("lake/a.parquet"), &batch(1, 1), 5);
+    assert_eq!(said(&folder, "lake/*.parquet").await, "");
+    commit(&folder, 0, &[]);
+    assert!(said(&folder, "lake/*.parquet").await.contains("a table of Delta without its log"));
+}
+
+#[tokio::test]
+async fn a_division_of_whole_numbers_is_told_in_questions_and_jobs() {
+    let folder = Folder::new();
+    put(&folder, "t.csv", "a,b\n1,2\n");
+    for (sql, warns) in [("SELECT a / b AS r FROM t", true), ("SELECT CAST(a AS DOUBLE) / b AS r FROM t", false)] {
+        let (local, request) = question(&folder, "t.csv", sql);
+        let (progress, _told) = watch::channel(QueryProgress::default());
+        let asked = local.run(request, progress).await.unwrap().warnings;
+        let planned = plan(&job(&folder, "t.csv", sql), &folder.stores, NOW_NS).await.unwrap().warnings;
+        assert_eq!([asked, planned].map(|all| all.concat().contains("divides whole numbers")), [warns; 2], "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn a_filter_by_a_label_that_is_not_there_names_the_way_out() {
+    let folder = Folder::new();
+    put(&folder, "t.csv", "a,b\n1,2\n");
+    for (column, name) in [("label", "label"), ("t.label", "label"), ("other", "other")] {
+        let mut job = job(&folder, "t.csv", &format!("SELECT a FROM t WHERE {column} IS NOT NULL"));
+        job.columns.target = Some("label".into());
+        let DataError::Job(error) = support::plan_error(&folder, &job).await else { panic!("no error of the job") };
+        assert_eq!(error.kind, ErrorKind::UnknownColumn(name.into()));
+        assert_eq!(error.to_string().contains("`predict.from`"), name == "label", "{error}");
+    }
+}
+
+/// Text with `|` between fields, `^` before fractions, `~` for what is missing and `D1`, `D2` for dates, in one of 120 spellings.
+fn spelt(text: &str, number: usize) -> Vec<u8> {
+    let (separator, decimal) = [(",", "."), (";", "."), (";", ","), ("\t", ","), ("|", ".")][number % 5];
+    let days =
+        [["2026-01-05", "2025-12-31"], ["05.01.2026", "31.12.2025"], ["01/05/2026", "12/31/2025"], ["2026/01/05", "2025/12/31"]];
+    let [first, second] = days[number / 5 % 4];
+    let missing = ["", "NA", "N/A", "null", "#N/A", "?", "-"][number % 7];
+    let text =
+        text.replace('|', separator).replace('^', decimal).replace('~', missing).replace("D1", first).replace("D2", second);
+    let text = text.replace('\n', ["\n", "\r\n"][number / 20 % 2]);
+    let marked = format!("\u{feff}{text}");
+    match number / 40 {
+        0 => text.into_bytes(),
+        1 => marked.into_bytes(),
+        _ => marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+    }
+}
+
+#[tokio::test]
+async fn two_tables_are_the_same_in_a_hundred_spellings() {
+    let folder = Folder::new();
+    for (sample, text, row) in [
+        ("sales", "id|town|price|sold\n1|Köln|12^5|D1\n2|Bad Ems|~|D2\n3|Ulm|-0^25|~\n", "| 1  | Köln    | 12.5  | 2026-01-05 |"),
+        ("visits", "seen|größe|age\nD2|1^75|~\n~|~|40\nD1|2|7\n", "| 2026-01-05 | 2.0   | 7   |"),
+    ] {
+        let mut first = None;
+        for number in 0..120 {
+            let name = format!("{sample}-{number}.csv");
+            put(&folder, &name, spelt(text, number));
+            let found = ask(&folder, &name, "SELECT * FROM t").await.unwrap();
+            assert!(found.contains(row), "{name}\n{found}");
+            assert_eq!(*first.get_or_insert_with(|| found.clone()), found, "{name}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_are_added_to_the_partitions_of_a_delta_table() {
+    let folder = Folder::new();
+    let field = |(name, kind): (&str, &str)| json!({"name": name, "type": kind, "nullable": true, "metadata": {}});
+    let fields = [("id", "long"), ("x", "double"), ("name", "string"), ("flag", "boolean"), ("day", "date")].map(field);
+    let table = json!({"metaData": {
+        "id": "t", "format": {"provider": "parquet", "options": {}}, "partitionColumns": ["name", "flag"], "configuration": {},
+        "schemaString": json!({"type": "struct", "fields": fields}).to_string(), "createdTime": 0,
+    }});
+    commit(&folder, 0, &[json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}), table]);
+    let (rows, lake) = (batch(0, 30), folder.location("lake"));
+    let error = write::check(&folder.stores, &lake, rows.project(&[0]).unwrap().schema()).await.unwrap_err().to_string();
+    assert!(error.contains("partitioned by `name`, and the new rows have no such column"), "{error}");
+    write::check(&folder.stores, &lake, rows.schema()).await.unwrap();
+    for (run, replaces, count) in [("a", false, 30), ("a", false, 30), ("b", false, 60), ("c", true, 30)] {
+        let path = format!("run-{run}/part.parquet");
+        write_parquet(&folder.path(&format!("lake/{path}")), &rows, 7);
+        let addition = Addition { run: run.into(), replaces, columns: rows.schema() };
+        write::add(&folder.stores, &lake, addition, vec![Added { path, rows: 30 }]).await.unwrap();
+        assert_eq!(inspect(&folder.stores, &Table::at("t", &lake)).await.unwrap().rows, count, "{run}");
+    }
+    write_parquet(&folder.path("plain.parquet"), &rows, 7);
+    for sql in ["SELECT id, x, name, flag, day FROM t ORDER BY id", "SELECT id FROM t WHERE flag AND name IS NULL ORDER BY id"] {
+        assert_eq!(ask(&folder, "lake", sql).await.unwrap(), ask(&folder, "plain.parquet", sql).await.unwrap());
+    }
 }

@@ -3,7 +3,9 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod fitting;
+mod steps;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, Int64Array, StringArray};
@@ -14,7 +16,8 @@ use serde_json::{Value, json};
 use sheaf_dataflow::score::{Passing, Scorer};
 use sheaf_dataflow::view::View;
 use sheaf_job::{Details, Job};
-use sheaf_learn::model::Model;
+use sheaf_learn::decision::{calibration::Calibration, decided};
+use sheaf_learn::model::{KINDS, Model};
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::Segment;
 
@@ -115,6 +118,57 @@ fn bits_do_not_depend_on_the_batch() {
     let truth = batch.column_by_name("label").unwrap().as_string::<i32>();
     let right = truth.iter().zip(classes.iter()).filter(|(a, b)| a == b).count();
     assert!(right * 10 > ROWS * 7, "{right}");
+}
+
+/// Tries all, and names all that fail.
+fn each(names: impl Iterator<Item = &'static str>, check: impl Fn(&str)) {
+    let failed: Vec<&str> = names.filter(|&name| catch_unwind(AssertUnwindSafe(|| check(name))).is_err()).collect();
+    assert!(failed.is_empty(), "these fail, in the order of the messages above: {failed:?}");
+}
+
+/// First row and length of batches of 0, 1, 7 and 8,191 rows.
+fn batches() -> impl Iterator<Item = (usize, usize)> {
+    (0..20).flat_map(|i| [(i, 1), (7 * i, 7)]).chain([(0, 0), (3, 8191)])
+}
+
+fn of_kind(kind: &str, batch: &RecordBatch) -> Scorer {
+    let (two, many) = (json!({"target": "label", "positive": "bad"}), json!({"target": "label"}));
+    let (columns, algorithm, params) = match kind {
+        "Linear" => (two, "logistic_regression", json!({"l2": 0.01})),
+        "Softmax" => (many, "logistic_regression", json!({"task": "multiclass", "l2": 0.01})),
+        "Trees" => (two, "gradient_boosting", json!({"task": "binary", "trees": 9})),
+        "Isolation" => (json!({}), "isolation_forest", json!({"trees": 9, "contamination": 0.1})),
+        "Clusters" => (json!({}), "kmeans", json!({"k": 5})),
+        "Network" => (many, "mlp", json!({"task": "multiclass", "hidden": [33, 5], "epochs": 2})),
+        "Decided" => {
+            let bare = of_kind("Trees", batch);
+            return Scorer { model: decided(&bare.model, Some(Calibration::Platt { slope: 0.8, intercept: 0.1 }), 0.3), ..bare };
+        }
+        other => panic!("say how a model of the kind `{other}` is made"),
+    };
+    let features = json!([
+        {"keep": {"columns": ["amount", "age", "city"]}},
+        {"impute": {"columns": ["amount"], "strategy": "mean", "indicator": true}},
+        {"one_hot": {"columns": ["city"], "unknown": "zero"}},
+    ]);
+    train(&job(json!({"columns": columns, "features": features, "train": {"algorithm": algorithm, "params": params}})), batch)
+}
+
+#[test]
+fn no_kind_of_model_depends_on_the_batch() {
+    let batch = batch();
+    each(KINDS.iter().map(|(kind, _)| *kind), |kind| {
+        let scorer = of_kind(kind, &batch.slice(0, 1_000));
+        assert_eq!(scorer.model.kind_name(), kind);
+        let compiled = scorer.compile(batch.schema(), &session()).unwrap();
+        let whole = compiled.score(&batch).unwrap();
+        assert!(whole.columns().iter().all(|column| column.null_count() == 0), "{kind}");
+        for (start, rows) in batches() {
+            // Arrow compares floats by their bytes.
+            let found = compiled.score(&batch.slice(start, rows)).unwrap();
+            assert_eq!(found, whole.slice(start, rows), "{kind}: {rows} rows from {start}");
+        }
+    });
 }
 
 #[test]

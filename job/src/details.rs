@@ -33,12 +33,6 @@ pub const MOST_CONTRIBUTIONS: usize = 2_000;
 /// Most entries of a row's list of leaves or of stages.
 pub const MOST_ENTRIES: usize = 10_000;
 
-/// Learners whose models are trees.
-const TREES: [&str; 4] = ["decision_tree", "extra_trees", "gradient_boosting", "random_forest"];
-/// Learners whose models have contributions, and neither leaves nor stages.
-const LINEAR: [&str; 2] = ["linear_regression", "logistic_regression"];
-/// Learners whose trees stand beside each other.
-const FORESTS: [&str; 2] = ["extra_trees", "random_forest"];
 /// Trees of a learner that does not say.
 const DEFAULT_TREES: u64 = 100;
 
@@ -51,15 +45,13 @@ impl Details {
 
     /// What a model of this learner does not have, the first of it, by its place in `predict`.
     pub fn refused_by(&self, algorithm: &str) -> Option<JobError> {
-        let key = self.asked().into_iter().find(|key| *key != "explain" || !LINEAR.contains(&algorithm))?;
-        if !TREES.contains(&algorithm) {
+        let has = sheaf_learn::registry::learner(algorithm).map_or(&[][..], |learner| learner.details);
+        let key = self.asked().into_iter().find(|key| !has.contains(key))?;
+        if !has.contains(&"leaves") {
             return Some(not_of_trees(key, &format!("`{algorithm}`")).at_place(key));
         }
-        if self.staged.is_some() && FORESTS.contains(&algorithm) {
-            let message = format!("`{algorithm}` has no stages: its trees stand beside each other, and all are averaged");
-            return Some(JobError::at("predict.staged", message).hint("leave `staged` out, or boost: `gradient_boosting`"));
-        }
-        None
+        let message = format!("`{algorithm}` has no stages: its trees stand beside each other, and all are averaged");
+        Some(JobError::at("predict.staged", message).hint("leave `staged` out, or boost: `gradient_boosting`"))
     }
 
     /// What a model does not have, or would have too much of, that is trained so.
@@ -112,7 +104,9 @@ pub fn not_of_trees(key: &str, what: &str) -> Refusal {
         "explain" => (" and linear ones", "leave it out; what features mean to any model says `evaluate: {explain: true}`"),
         _ => ("", "leave it out"),
     };
-    let message = format!("`{key}` is offered for models of trees ({}){others}, and this one is of {what}", TREES.join(", "));
+    let mut trees: Vec<_> = sheaf_learn::registry::learners().filter(|l| l.details.contains(&"leaves")).map(|l| l.name).collect();
+    trees.sort_unstable();
+    let message = format!("`{key}` is offered for models of trees ({}){others}, and this one is of {what}", trees.join(", "));
     let hint = hint.to_owned();
     Refusal { message, hint }
 }

@@ -437,7 +437,7 @@ impl Job {
     /// Into how many folds training rows are drawn, if they are.
     pub fn folds(&self) -> Option<u32> {
         match &self.split {
-            Some(Split::Random { folds, .. } | Split::Time(TimeSplit { folds, .. })) => *folds,
+            Some(Split::Random { folds, .. } | Split::Column { folds, .. } | Split::Time(TimeSplit { folds, .. })) => *folds,
             _ => None,
         }
     }
@@ -450,7 +450,7 @@ impl Job {
 
 /// Something in the job that is wrong, and where. `path` is written as in the file (`features[1].impute.columns`).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("{path}: {message}{}", hint.as_ref().map(|h| format!("\n  hint: {h}")).unwrap_or_default())]
+#[error("{path}{}{message}{}", if path.is_empty() { "" } else { ": " }, hint.as_ref().map(|h| format!("\n  hint: {h}")).unwrap_or_default())]
 pub struct JobError {
     /// Place in the job file; empty for the whole job.
     pub path: String,
@@ -458,6 +458,26 @@ pub struct JobError {
     pub message: String,
     /// What to do about it.
     pub hint: Option<String>,
+    /// What code may ask about it; the wording is for people.
+    #[serde(default, skip_serializing_if = "ErrorKind::is_other")]
+    pub kind: ErrorKind,
+}
+
+/// Errors of a job that some caller tells apart.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ErrorKind {
+    /// SQL names a column that is not there: its name, without that of a table.
+    UnknownColumn(String),
+    /// Any other.
+    #[default]
+    Other,
+}
+
+impl ErrorKind {
+    fn is_other(&self) -> bool {
+        *self == Self::Other
+    }
 }
 
 impl JobError {
@@ -472,7 +492,13 @@ impl JobError {
 
     /// An error at a place.
     pub fn at(path: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { path: path.into(), message: message.into(), hint: None }
+        Self { path: path.into(), message: message.into(), hint: None, kind: ErrorKind::Other }
+    }
+
+    /// Says which kind it is.
+    #[must_use]
+    pub fn of_kind(self, kind: ErrorKind) -> Self {
+        Self { kind, ..self }
     }
 
     /// Adds the remedy.
@@ -487,6 +513,13 @@ impl JobError {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn an_error_of_the_whole_job_names_no_place() {
+        assert_eq!(JobError::at("", "wrong").to_string(), "wrong");
+        assert_eq!(JobError::at("a", "wrong").hint("mend it").to_string(), "a: wrong\n  hint: mend it");
+        assert_eq!(serde_json::to_string(&JobError::at("a", "b")).unwrap(), r#"{"path":"a","message":"b","hint":null}"#);
+    }
 
     #[test]
     fn documents_from_before_views_and_predictions_still_read() {

@@ -78,6 +78,7 @@ where only the name is the same, the answer says what to write.
         let _ = writeln!(page, "Also called {}.", code(entry.same));
         parameters(&mut page, entry.params);
     }
+    tasks_and_kinds(&mut page);
     page.push_str("\n## Steps\n");
     for step in STEPS {
         let _ = writeln!(page, "\n### `{}`\n\n{}.", step.name, capital(step.doc));
@@ -105,6 +106,18 @@ where only the name is the same, the answer says what to write.
         }
     }
     page
+}
+
+fn tasks_and_kinds(page: &mut String) {
+    page.push_str("\n## Tasks\n\n| task | target | predictions | algorithms |\n|---|---|---|---|\n");
+    for facts in TASKS {
+        let learners = code(registry::learners().filter(|entry| entry.tasks.contains(&facts.task)).map(|entry| entry.name));
+        let _ = writeln!(page, "| `{}` | {} | {} | {learners} |", facts.name, facts.target, facts.predictions);
+    }
+    page.push_str("\n## Kinds of model\n\n| kind | what |\n|---|---|\n");
+    for (name, doc) in sheaf_learn::model::KINDS {
+        let _ = writeln!(page, "| `{}` | {} |", name.to_lowercase(), doc.trim());
+    }
 }
 
 /// Names of the tasks of a learner.

@@ -39,6 +39,9 @@ pub enum Split {
         /// Value that means test; default "test".
         #[serde(default)]
         test: Option<String>,
+        /// Folds that training rows are drawn into, by the job's seed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        folds: Option<u32>,
         /// Validation rows train as well: [`Split::joined`]. Nobody can say so in a job.
         #[serde(skip)]
         joined: bool,
@@ -48,11 +51,11 @@ pub enum Split {
 }
 
 impl Split {
-    /// Whether rows may be given to validation.
+    /// Whether rows may be given to validation, and no folds take their place.
     pub fn has_validation(&self) -> bool {
         match self {
             Split::Random { validation, .. } => *validation > 0.0,
-            Split::Column { .. } => true,
+            Split::Column { folds, .. } => folds.is_none(),
             Split::Time(split) => split.validation.is_some(),
         }
     }

@@ -50,6 +50,22 @@ fn a_query_column_is_a_role() {
 }
 
 #[test]
+fn answers_to_names_of_other_tools_work_in_one_step() {
+    let job = |train: &str| with(&format!("columns: {{target: label}}\ntrain: {{algorithm: {train}}}"));
+    for (theirs, answer, ours) in [
+        ("RandomForestClassifier", "write `random_forest` with `task: binary`", "random_forest, task: binary"),
+        ("linear_regression, regParam: 0.3", "in a linear regression `l2: r·(1−a)/s`", "linear_regression, l2: 0.1"),
+    ] {
+        let text = job(theirs);
+        let said = render(&source(&text), &errors(&text, &overrides()), false);
+        assert!(said.contains(answer), "{said}");
+        good(&job(ours), &overrides());
+    }
+    let theirs = good(&with("train: {algorithm: KMeans, n_clusters: 5}"), &overrides());
+    assert_eq!(theirs.job, good(&with("train: {algorithm: kmeans, k: 5}"), &overrides()).job);
+}
+
+#[test]
 fn the_example_of_the_grammar_is_read() {
     let job = good(CARD_FRAUD, &overrides()).job;
     assert_eq!((job.version, job.name.as_str(), job.seed), (1, "card-fraud", 7));
@@ -532,4 +548,29 @@ history:
     {
         assert!(sql.contains(&format!("AS \"{column}\"")), "{column}: {sql}");
     }
+}
+
+/// A small job that trains, with these roles beside its target.
+fn with_split(roles: &str, split: &str) -> String {
+    with(&format!("columns: {{target: y, {roles}}}\nsplit: {split}\ntrain: {{algorithm: linear_regression}}"))
+}
+
+#[test]
+fn a_drawn_split_beside_a_time_gets_a_note() {
+    let notes = |columns: &str, split: &str| good(&with_split(columns, split), &overrides()).notes;
+    for (columns, count) in
+        [("time: at", 1), ("time: at, key: id", 1), ("time: at, group: shop", 1), ("time: at, key: [shop, at]", 2)]
+    {
+        let found = notes(columns, "{by: random, test: 0.2}");
+        assert!(found.len() == count && found[0].message.contains("trains on rows of a later `at`"), "{columns}: {found:?}");
+        assert!(notes(columns, "{by: time, test: 0.2}").is_empty(), "{columns}");
+    }
+    assert!(notes("key: id", "{by: random, test: 0.2}").is_empty());
+}
+
+#[test]
+fn folds_of_a_split_by_column_take_the_place_of_validation() {
+    assert_eq!(good(&with_split("key: id", "{column: part, folds: 3}"), &overrides()).job.folds(), Some(3));
+    let refused = errors(&with_split("key: id", "{column: part, folds: 3, validation: dev}"), &overrides());
+    assert_eq!(refused[0].message, "folds take the place of validation rows");
 }

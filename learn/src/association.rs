@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::distributions::{kolmogorov_above, normal_below, t_beyond};
+use crate::distributions::{chi_squared_above, kolmogorov_above, normal_below, t_beyond};
 use crate::statistics::category_targets::Tally;
 use crate::statistics::relations::{Joint, Relation, Tested};
 
@@ -109,6 +109,40 @@ pub fn kolmogorov_smirnov(groups: &BTreeMap<String, Vec<f64>>) -> Tested {
         distance = distance.max((below[0] / n - below[1] / m).abs());
     }
     Tested { score: distance, p: kolmogorov_above(distance * (n * m / (n + m)).sqrt()) }
+}
+
+/// The same of one sample and a continuous distribution, given as the share of it that lies `below` each value.
+pub fn kolmogorov_smirnov_fit(mut below: Vec<f64>) -> Tested {
+    if below.is_empty() {
+        return NONE;
+    }
+    below.sort_by(f64::total_cmp);
+    let n = below.len() as f64;
+    let apart = |(rank, share): (usize, &f64)| (share - rank as f64 / n).max((rank + 1) as f64 / n - share);
+    let distance = below.iter().enumerate().map(apart).fold(0.0, f64::max);
+    Tested { score: distance, p: kolmogorov_above(distance * n.sqrt()) }
+}
+
+/// Pearson's goodness of fit of (observed, expected) for each category; what is expected is scaled to the observed sum.
+pub fn chi_squared_fit(cells: &[(f64, f64)]) -> Tested {
+    let (rows, shares) = cells.iter().fold((0.0_f64, 0.0_f64), |(rows, shares), cell| (rows + cell.0, shares + cell.1));
+    let term = |&(observed, share): &(f64, f64)| {
+        let expected: f64 = share / shares * rows;
+        (observed - expected) * (observed - expected) / expected
+    };
+    let score: f64 = cells.iter().map(term).sum();
+    if cells.len() < 2 || !score.is_finite() || cells.iter().any(|cell| cell.0 < 0.0 || cell.1 <= 0.0) {
+        return NONE;
+    }
+    Tested { score, p: chi_squared_above(score, (cells.len() - 1) as f64) }
+}
+
+/// Mutual information of two categories in nats; its p is that of the G test, whose statistic is 2 · rows times as much.
+pub fn information(pairs: &[(String, String)]) -> Tested {
+    let relation = table(pairs);
+    let (Relation::Table(rows), Some(score)) = (&relation, relation.information()) else { return NONE };
+    let df = rows.len().saturating_sub(1) * rows.first().map_or(0, Vec::len).saturating_sub(1);
+    Tested { score, p: if df == 0 { 1.0 } else { chi_squared_above(2.0 * pairs.len() as f64 * score, df as f64) } }
 }
 
 /// The F of an analysis of variance of groups.

@@ -26,6 +26,7 @@ mod tag {
 }
 
 /// −0.0 becomes 0.0 and every NaN the one quiet NaN; other values stay.
+#[inline]
 pub fn canonical_f64(value: f64) -> f64 {
     if value == 0.0 {
         0.0
@@ -73,6 +74,7 @@ impl ValueHasher {
     }
 
     /// A float of any width: [`canonical_f64`], by its bits.
+    #[inline]
     pub fn f64(&mut self, value: f64) {
         self.fixed(tag::FLOAT, &canonical_f64(value).to_bits().to_le_bytes());
     }
@@ -118,6 +120,7 @@ impl ValueHasher {
         hash
     }
 
+    #[inline]
     fn fixed(&mut self, tag: u8, bytes: &[u8]) {
         self.buffer.push(tag);
         self.buffer.extend_from_slice(bytes);

@@ -24,15 +24,25 @@ pub use linear::{LinearModel, SoftmaxModel};
 
 /// Makes the sum of all kinds: a line each.
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident($kind:ty),)*) => {
+    ($(#[doc = $doc:literal] $name:ident($kind:ty),)*) => {
+        /// Every kind: its name in [`Model`], and its comment there.
+        pub const KINDS: &[(&str, &str)] = &[$((stringify!($name), $doc),)*];
+
         /// A model of any kind.
         #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
         pub enum Model {
-            $($(#[$doc])* $name($kind),)*
+            $(#[doc = $doc] $name($kind),)*
         }
 
         impl Model {
+            /// The name of its kind in [`KINDS`].
+            pub fn kind_name(&self) -> &'static str {
+                match self {
+                    $(Model::$name(_) => stringify!($name),)*
+                }
+            }
+
             /// What the model says of itself.
             pub fn kind(&self) -> &dyn Kind {
                 match self {

@@ -73,6 +73,7 @@ const fn statistic(name: &'static str, summary: &'static str, build: BuildFn) ->
         takes_text: false,
         takes_missing: false,
         wants_shuffled: false,
+        details: &[],
         build,
         check: |_| Ok(()),
     }
@@ -119,6 +120,8 @@ pub struct Entry {
     pub takes_missing: bool,
     /// Whether it learns from some rows at a time, so that tables of several shards are written in an order that says nothing.
     pub wants_shuffled: bool,
+    /// What its models say beside predictions, as `predict` names it: `explain`, `leaves`, `staged`.
+    pub details: &'static [&'static str],
     /// Makes it at a level.
     pub build: BuildFn,
     /// Checks parameters without data.

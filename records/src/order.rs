@@ -368,7 +368,7 @@ pub fn in_section(section: &PredictSection, error: JobError) -> JobError {
         "prepare" if section.from.is_some() => ("predict.from".to_owned(), error.message),
         _ => (error.path, message),
     };
-    JobError { path, message, hint: error.hint }
+    JobError { path, message, hint: error.hint, kind: error.kind }
 }
 
 #[cfg(test)]

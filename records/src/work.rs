@@ -35,6 +35,15 @@ pub enum Work {
         /// What is computed.
         program: ProgramSpec,
     },
+    /// Looks at times before they are written; a task per chunk of shards, its output whether microseconds hold them.
+    Times {
+        /// Where the rows are.
+        dataset: Dataset,
+        /// The times.
+        columns: Vec<String>,
+        /// First shard of each chunk and, last, the number of shards.
+        chunks: Vec<u32>,
+    },
     /// Writes what becomes of shards into Parquet; a task per chunk of shards, its output the rows written.
     Write {
         /// Where the rows are.
@@ -55,7 +64,7 @@ impl Work {
             Work::Count { dataset } => dataset.place_of_unit(leaf).unwrap_or_default(),
             Work::Materialise { dataset, .. } => format!("all rows of table {}", dataset.table),
             Work::Steps { dataset, .. } => dataset.place(leaf),
-            Work::Write { dataset, chunks, .. } => {
+            Work::Write { dataset, chunks, .. } | Work::Times { dataset, chunks, .. } => {
                 let chunk = chunks.get(leaf as usize).zip(chunks.get(leaf as usize + 1));
                 chunk.map_or_else(String::new, |(first, end)| format!("shards {first}..{end}, from {}", dataset.place(*first)))
             }

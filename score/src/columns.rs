@@ -45,6 +45,14 @@ impl Given {
         }
     }
 
+    /// Names of the columns.
+    pub(crate) fn names(&self) -> Vec<&str> {
+        match self {
+            Given::Values(columns) | Given::Fields(columns) => columns.keys().map(String::as_str).collect(),
+            Given::Batch(batch) => batch.schema_ref().fields().iter().map(|field| field.name().as_str()).collect(),
+        }
+    }
+
     /// The column of a field in its type, if it is there.
     pub(crate) fn column(&self, field: &Field, text: &CsvOptions) -> Option<Result<ArrayRef, String>> {
         let (name, to) = (field.name(), field.data_type());

@@ -11,6 +11,7 @@ use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::types;
 use sheaf_job::{CsvOptions, Job};
 use sheaf_learn::drift::Tally;
+use sheaf_learn::suggest::nearest;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::{Fault, Kind};
 use sheaf_records::order::{pin_now, scoring};
@@ -167,8 +168,12 @@ impl Entrance {
         }
         let missing: Vec<&str> = self.needs.iter().map(|field| field.name().as_str()).filter(|name| !given.has(name)).collect();
         if !missing.is_empty() {
+            let mut spare = given.names();
+            spare.retain(|name| self.needs.iter().all(|field| field.name().as_str() != *name));
+            let near = missing.iter().find_map(|name| Some((name, nearest(name, spare.iter().copied())?)));
+            let near = near.map_or_else(String::new, |(name, near)| format!("; did you mean `{name}` by `{near}`?"));
             return Err(refused(format!(
-                "the model reads `{}`, which the rows do not have; write null where a value is not known",
+                "the model reads `{}`, which the rows do not have; write null where a value is not known{near}",
                 missing.join("`, `")
             )));
         }

@@ -30,6 +30,10 @@ pub enum Manner {
     Careless,
     /// Everybody may read.
     Open,
+    /// Objects may be read, and nothing listed.
+    Unlisted,
+    /// Whatever is listed, it answers with `t/day=1/a.csv` among the empty objects that consoles and Hadoop leave for folders.
+    Marked,
 }
 
 /// A running server.
@@ -100,6 +104,12 @@ async fn serve(service: S3Service, manner: Manner, number: u64, mut request: Htt
     if manner == Manner::Careless {
         request.headers_mut().remove("if-none-match");
     }
+    let lists = request.uri().query().is_some_and(|query| query.contains("list-type"));
+    match manner {
+        Manner::Unlisted if lists => return Ok(refusal(403, "AccessDenied")),
+        Manner::Marked if lists => return Ok(marked()),
+        _ => {}
+    }
     let creates = request.headers().contains_key("if-none-match");
     let reads = request.method() == http::Method::GET;
     match if manner == Manner::Failing { number % 40 } else { 0 } {
@@ -111,6 +121,14 @@ async fn serve(service: S3Service, manner: Manner, number: u64, mut request: Htt
     }
     let _alone = if creates { Some(CREATING.lock().await) } else { None };
     service.call(request).await
+}
+
+/// Files cannot have the names of folders, so this list is made up.
+fn marked() -> HttpResponse {
+    let objects = [("t/", 0), ("t/day=1/", 0), ("t/day=1/a.csv", 4), ("t/day=2/", 0)].map(|(key, size)| {
+        format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>")
+    });
+    http::Response::new(Body::from(format!("<ListBucketResult>{}</ListBucketResult>", objects.concat())))
 }
 
 fn refusal(status: u16, code: &str) -> HttpResponse {

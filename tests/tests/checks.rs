@@ -57,6 +57,31 @@ fn a_feature_that_saw_the_future_is_named() {
     let said = format!("{}{}", failed.stdout, failed.stderr);
     assert!(said.contains("`tickets` has seen the future in") && said.contains("`longest` has seen the future in"), "{said}");
     assert!(!said.contains("`region` has seen"), "{said}");
+    let count: u32 =
+        failed.stderr.split("`tickets` has seen the future in ").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
+    let share = format!("in {count} of 240 rows ({:.2} %)", 100.0 * f64::from(count) / 240.0);
+    assert!((1..240).contains(&count) && failed.stderr.contains(&share), "{said}");
+    let is_example = |line: &str| line.contains("2026-0") && line.contains(" → ");
+    assert!(said.lines().any(is_example), "a row with its value then and now: {said}");
+}
+
+/// One seed; the long form is `SHEAF_SEEDS=50 cargo test --workspace --test checks no_alarm`.
+#[test]
+fn examples_without_a_leak_raise_no_alarm() {
+    let seeds: u64 = std::env::var("SHEAF_SEEDS").map_or(1, |seeds| seeds.parse().unwrap());
+    let churn = ("churn", "100", include_str!("../../examples/churn/job.yaml"), "");
+    let demand = ("demand", "4", include_str!("../../examples/demand/job.yaml"), "\n  - no_look_ahead");
+    for seed in (0..seeds).map(|seed| seed.to_string()) {
+        for (name, rows, job, more) in [churn, demand] {
+            let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+            sheaf.run(&["data", "generate", name, "--rows", rows, "--seed", &seed, "--out", "data", "--quiet"]).succeeded();
+            // Up to its checks: nothing need be trained.
+            sheaf.write("job.yaml", &format!("{}{more}\n", job.split_once("\nsplit:").unwrap().0));
+            let result = sheaf.run_job("job.yaml", "store", &["--workers", "1"]).json();
+            let check = result["checks"].as_array().unwrap().iter().find(|check| check["name"] == "no_look_ahead").unwrap();
+            assert!(check["passed"] == true && check["rows"].as_u64() > Some(0), "{name}, seed {seed}: {check}");
+        }
+    }
 }
 
 #[test]

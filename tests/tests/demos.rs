@@ -176,6 +176,15 @@ fn digits_are_told_apart() {
     assert_eq!(again(0.9999).code, 8);
 }
 
+#[test]
+fn a_network_reads_digits() {
+    let sheaf = example("digits");
+    sheaf.write("network.yaml", include_str!("../../examples/digits/network.yaml"));
+    let result = sheaf.run_job("network.yaml", "store", &["--workers", "1"]).json();
+    let metrics = &result["metrics"]["test"];
+    assert!(metrics["accuracy"].as_f64().unwrap() >= 0.97, "{metrics}");
+}
+
 /// The digit and its probabilities, by worker processes and without any.
 fn predictions_of_digits(sheaf: &Sheaf) {
     let predict = |to: &str, more: &[&str]| {

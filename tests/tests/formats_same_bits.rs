@@ -1,4 +1,4 @@
-//! The promise for files of other formats: JSON, partition folders and a Delta table with deleted rows give one model for any number
+//! The promise for files of other formats: text, JSON, partition folders and a Delta table with deleted rows give one model for any number
 //! of workers, threads and memory, and through a kill and a join.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -14,11 +14,12 @@ const ROWS: usize = 2500;
 
 const JOB: &str = "version: 1
 name: formats
-tables: {lines: data/lines/, parted: data/parted/, lake: data/lake/}
+tables: {lines: data/lines/, parted: data/parted/, lake: data/lake/, written: data/written.csv}
 prepare: |
   SELECT id, amount, age, city, 'lines' AS source, price FROM lines
   UNION ALL SELECT id + 10000, amount, age, city, half, price FROM parted
   UNION ALL SELECT id + 20000, amount, age, city, region, price FROM lake
+  UNION ALL SELECT id + 30000, amount, age, city, 'text', price FROM written
 columns: {target: price, key: id}
 split: {by: random, test: 0.2}
 features:
@@ -40,6 +41,10 @@ fn write(folder: &Path, sheaf: &Sheaf) {
         let sql = format!("SELECT * FROM t WHERE id % 3 = {part} ORDER BY id");
         sheaf.run(&["sql", &sql, "--table", &data, "--workers", "1", "-o", "json", "--to", &to]).succeeded();
     }
+    // Five megabytes: several blocks of the survey, and several tasks of the scan.
+    let note = "n".repeat(2000);
+    let lines: Vec<String> = (0..ROWS).map(|n| format!("{n},{}.5,{},c{},{note},{}.25", n % 97, n % 61, n % 4, n % 89)).collect();
+    fs::write(folder.join("written.csv"), format!("id,amount,age,city,note,price\n{}\n", lines.join("\n"))).unwrap();
     let mut actions = vec![
         json!({"protocol": {"minReaderVersion": 3, "minWriterVersion": 7, "readerFeatures": ["deletionVectors"], "writerFeatures": ["deletionVectors"]}}),
     ];
@@ -79,8 +84,8 @@ fn one_model_for_any_shape_of_the_cluster_and_through_a_kill_and_a_join() {
     let mut models = BTreeSet::new();
     for (number, shape) in Shape::all().iter().enumerate() {
         let outcome = shape.run_job(&sheaf, "job.yaml", &format!("store-{number}"), &[]);
-        // Of the last table a part of a fifth is missing, and two rows of another one.
-        assert_eq!(outcome.json()["rows"]["prepared"], 3 * ROWS - ROWS / 5 - 2, "{shape}");
+        // Of the Delta table a part of a fifth is missing, and two rows of another one.
+        assert_eq!(outcome.json()["rows"]["prepared"], 4 * ROWS - ROWS / 5 - 2, "{shape}");
         models.insert(outcome.sha256());
     }
     assert_eq!(models.len(), 1, "{models:?}");

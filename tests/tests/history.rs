@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use sheaf_tests::Sheaf;
 
 const DAY: i64 = 86_400;
@@ -20,7 +20,7 @@ history:
   rows: months
   by: customer
   windows: [7d, 30d, all]
-  sessions: {by: who, where: NOT failed, count: true, distinct: minutes, sum: minutes, mean: minutes, max: minutes, last: minutes, since: true, lag: {minutes: [1d, 168h]}}
+  sessions: {by: who, where: NOT failed, count: true, distinct: minutes, sum: minutes, mean: minutes, min: minutes, max: minutes, last: minutes, since: true, lag: {minutes: [1d, 168h]}}
 columns: {key: [customer, as_of], target: churned}
 split: {by: random, test: 0.3}
 features: [{impute: {columns: \"*\", strategy: median}}]
@@ -93,6 +93,7 @@ fn known(sessions: &[Session], customer: usize, now: i64) -> BTreeMap<String, Op
         out.insert(format!("sessions_distinct_minutes_{name}"), Some(different.len() as f64));
         out.insert(format!("sessions_sum_minutes_{name}"), sum);
         out.insert(format!("sessions_mean_minutes_{name}"), sum.map(|sum| sum / minutes.len() as f64));
+        out.insert(format!("sessions_min_minutes_{name}"), minutes.iter().copied().reduce(f64::min));
         out.insert(format!("sessions_max_minutes_{name}"), minutes.iter().copied().reduce(f64::max));
     }
     for (name, days) in [("1d", 1), ("168h", 7)] {
@@ -131,6 +132,29 @@ fn a_row_knows_what_was_before_it() {
     let scored = sheaf.run(&["sql", "--workers", "1", "--table", "rows=scored/", "-o", "json", "SELECT count(*) AS n FROM rows"]);
     assert_eq!(scored.succeeded().stdout.trim(), format!("{{\"n\":{}}}", rows.len()));
     assert_eq!(sheaf.run_job("job.yaml", "three", &["--workers", "3", "--threads", "2"]).sha256(), one);
+}
+
+#[test]
+fn new_rows_get_the_history_that_pandas_gives_them() {
+    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    write(&sheaf, &sessions()[..600]);
+    sheaf.write("july.csv", "customer,as_of\na,2026-07-10\nb,2026-07-10\nc,2026-07-10\na,2026-07-15\n");
+    let events = [("a", "07-01", 3), ("a", "07-08", 9), ("a", "07-10", 5), ("b", "06-01", 7), ("b", "07-20", 1)];
+    let events = events.map(|(who, day, minutes)| format!("{who},2026-{day} 00:00:00,{minutes}.0,false\n")).concat();
+    sheaf.write("later.csv", &format!("who,at,minutes,failed\n{events}"));
+    let kept = ["sessions_last_minutes", "sessions_min_minutes_all", "sessions_days_since"];
+    let predict = format!("tables: {{months: july.csv, sessions: later.csv}}, keep: [{}], to: scored/", kept.join(", "));
+    let job = JOB.replace("to: scored/", &predict).replace(", lag: {minutes: [1d, 168h]}", "").replace("7d, 30d, ", "");
+    sheaf.write("job.yaml", &format!("{job}checks: [{{no_look_ahead: 0}}]\n"));
+    let plan = sheaf.run(&["plan", "job.yaml"]).succeeded().stdout;
+    assert!(plan.contains("History, as SQL") && plan.contains("OVER (PARTITION BY"), "{plan}");
+    sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
+    let all = "SELECT * FROM s ORDER BY as_of, customer";
+    let scored = sheaf.run(&["sql", "--workers", "1", "--table", "s=scored/", "-o", "json", all]).succeeded().stdout;
+    let rows = scored.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let found: Vec<_> = rows.map(|row| kept.map(|name| row[name].as_f64())).collect();
+    // pandas 3.1: merge_asof(rows, events, left_on="as_of", right_on="at", by="who", allow_exact_matches=False), the events with their cummin()
+    assert_eq!(json!(found), json!([[9.0, 3.0, 2.0], [7.0, 7.0, 39.0], [null, null, null], [5.0, 3.0, 5.0]]));
 }
 
 #[test]

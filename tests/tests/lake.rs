@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
+use sheaf_dataflow::inspect::inspect;
 use sheaf_dataflow::stores::{StoreOptions, Stores};
+use sheaf_job::Table;
 use sheaf_tests::process::finish;
 use sheaf_tests::results::bytes;
 use sheaf_tests::{Buckets, Manner, Outcome, Sheaf, write_parts};
@@ -232,4 +234,21 @@ fn rows_become_versions_of_a_delta_table() {
     assert_eq!((&columns["format"], &columns["columns"][0]["name"]), (&"delta".into(), &"id".into()));
     let log = sheaf.folder().join("table/_delta_log");
     assert_eq!(std::fs::read_dir(log).unwrap().count(), 4, "one version for each run that wrote");
+}
+
+#[test]
+fn markers_of_folders_are_no_files_and_one_object_needs_no_right_to_list() {
+    let (runtime, object) = (tokio::runtime::Runtime::new().unwrap(), "s3://lake/t/day=1/a.csv");
+    for (manner, path, listed) in
+        [(Manner::Marked, "s3://lake/t/", Some(vec![object.to_owned()])), (Manner::Unlisted, object, None)]
+    {
+        let buckets = Buckets::start(manner);
+        std::fs::create_dir_all(buckets.file("t/day=1")).unwrap();
+        std::fs::write(buckets.file("t/day=1/a.csv"), "x\n1\n").unwrap();
+        let remotes = serde_json::from_value(buckets.access()).unwrap();
+        let stores = Stores::new(StoreOptions { remotes, ..StoreOptions::default() }).unwrap();
+        assert_eq!(runtime.block_on(stores.list("s3://lake/t")).ok(), listed);
+        let info = runtime.block_on(inspect(&stores, &Table::at("t", path))).unwrap();
+        assert_eq!((info.files, info.rows, info.warnings.len()), (1, 1, 0), "{info:?}");
+    }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use sheaf_tests::Sheaf;
 
 /// Orders of which some stand there twice, with a column that knows the answer.
@@ -34,6 +34,8 @@ fn a_profile_says_what_is_odd() {
     for part in ["`note` is the same in all rows", "`id` differs from row to row", "10 rows stand there again"] {
         assert!(warnings.contains(part), "{part}: {warnings}");
     }
+    assert!(warnings.contains("`refund` alone tells the classes of `returned` apart"), "{warnings}");
+    assert_eq!(warnings.matches(" alone ").count(), 1, "{warnings}");
     assert_eq!(profile["target"][0]["column"], "refund");
     let text =
         sheaf.run(&["data", "profile", "SELECT city, amount FROM o WHERE amount > 50", "--table", "o=orders.csv"]).succeeded();
@@ -43,6 +45,49 @@ fn a_profile_says_what_is_odd() {
     assert!(rows.len() > 1 && rows.iter().sum::<u64>() <= 600 && rows[0] >= rows[1], "{rows:?}");
     let missing = sheaf.run(&["data", "profile", "orders.csv", "--target", "retuned"]);
     assert!(missing.code != 0 && missing.stderr.contains("no column `retuned`"), "{}", missing.stderr);
+}
+
+#[test]
+fn a_row_without_a_target_hides_no_warning() {
+    let sheaf = sheaf();
+    let rows: String = (0..500).map(|i| format!("{i},{}\n", u8::from(i > 495))).collect();
+    sheaf.write("rare.csv", &format!("x,y\n{rows}7,\n"));
+    let profile = sheaf.run(&["data", "profile", "rare.csv", "--target", "y", "--duplicates", "-o", "json"]).succeeded().json();
+    let warnings = profile["warnings"].to_string();
+    for part in ["no value in 1 of 501 rows", "`y` is rarely 1: 4 rows of 500", "`x` alone tells", "2 rows are equal but for `y`"]
+    {
+        assert!(warnings.contains(part), "{part}: {warnings}");
+    }
+    assert_eq!(profile["target"][0]["column"], "x");
+}
+
+#[test]
+fn a_profile_has_histograms_weights_and_later_times_on_demand() {
+    let sheaf = sheaf();
+    let rows = "x,w,y,day,paid
+0,1,0,2026-01-02,2026-01-01T10:00:00Z
+1,2,0,2026-01-02,2026-01-02T10:00:00Z
+2,4,1,2026-01-02,2026-01-03T00:00:00Z
+4,1,1,2026-01-03,
+";
+    sheaf.write("few.csv", rows);
+    let profile = |more: &str| sheaf.run(&format!("data profile few.csv {more}").split(' ').collect::<Vec<_>>());
+    // So few rows lie apart by chance.
+    let plain = profile("--target y -o json").succeeded().stdout;
+    assert!(["histograms", "weighted", "is after", "alone tells"].iter().all(|part| !plain.contains(part)), "{plain}");
+    let found = profile("--histogram 2 --weight w --time day -o json").succeeded().json();
+    // NumPy: histogram(x, 2, weights=w), average(x, weights=w), cov(x, aweights=w, ddof=0)
+    assert_eq!(found["histograms"][0], json!({"column": "x", "edges": [0.0, 2.0, 4.0], "counts": [3.0, 5.0]}));
+    for (key, expected) in [("mean", 1.75), ("variance", 1.1875)] {
+        assert!((found["weighted"][0][key].as_f64().unwrap() - expected).abs() < 1e-12, "{found}");
+    }
+    assert!(found["warnings"].to_string().contains("`paid` is after `day` in 1 of 4 rows"), "{found}");
+    let text = profile("--histogram 2 --weight w").succeeded().stdout;
+    assert!(text.contains("Histogram of x") && text.contains("By weight"), "{text}");
+    for (more, said) in [("--weight day", "numbers are needed"), ("--time dya", "no column `dya`")] {
+        let failed = profile(more);
+        assert!(failed.code != 0 && failed.stderr.contains(said), "{}", failed.stderr);
+    }
 }
 
 fn rows(sheaf: &Sheaf, statement: &str) -> Vec<Value> {
@@ -59,7 +104,8 @@ fn sql_is_taken_as_people_type_it() {
         "SELECT date_diff('month', DATE '2026-01-31', DATE '2026-02-01') AS m, datediff(DATE '2026-03-01', DATE '2026-02-01') AS d,
             datediff(week, DATE '2026-01-04', DATE '2026-01-05') AS w, months_between(DATE '2026-03-31', DATE '2026-02-28') AS b,
             add_months(DATE '2026-01-31', 1) AS a, last_day(DATE '2028-02-03') AS l, year(DATE '2026-05-06') AS y,
-            if(1 > 2, 'x', 'z') AS i, date_add(DATE '2026-12-31', 1) AS n, date_sub(DATE '2026-03-01', INTERVAL '1' DAY) AS s",
+            if(1 > 2, 'x', 'z') AS i, date_add(DATE '2026-12-31', 1) AS n, date_sub(DATE '2026-03-01', INTERVAL '1' DAY) AS s,
+            date_sub(DATE '2028-03-01', 1) AS t",
     );
     let expected = r#"{"m":1,"d":28,"w":1,"b":1.0,"a":"2026-02-28","l":"2028-02-29","y":2026,"i":"z","n":"2027-01-01","#;
     assert!(
@@ -69,6 +115,7 @@ fn sql_is_taken_as_people_type_it() {
     );
     assert_eq!((&found[0]["a"], &found[0]["l"], &found[0]["i"]), (&"2026-02-28".into(), &"2028-02-29".into(), &"z".into()));
     assert_eq!((&found[0]["b"], &found[0]["y"], &found[0]["n"]), (&1.0.into(), &2026.into(), &"2027-01-01".into()));
+    assert_eq!((&found[0]["s"], &found[0]["t"]), (&json!("2026-02-28"), &json!("2028-02-29")));
     // The whole table, and the same in every third of it.
     let test = "chi_squared(city, returned) AS c, chi_squared_p(city, returned) AS p, spearman(id, refund) AS s, anova_p(city, refund) AS a";
     let whole = rows(&sheaf, &format!("SELECT {test} FROM o"));
@@ -108,10 +155,25 @@ fn errors_in_sql_are_shown_at_their_line_and_column() {
 fn a_report_is_one_page_with_a_chart_for_everything() {
     let sheaf = sheaf();
     sheaf.write("job.yaml", &JOB.replace("o.id, o.amount", "o.id % 100000 AS id, o.amount"));
-    sheaf.run(&["run", "job.yaml", "--workers", "1", "--report", "report.html", "--quiet"]).succeeded();
+    let result = sheaf.run_job("job.yaml", "store", &["--workers", "1", "--report", "report.html"]).json();
     let page = std::fs::read_to_string(sheaf.folder().join("report.html")).unwrap();
     // ROC, precision and recall, calibration, coefficients, loss, time.
     assert_eq!(page.matches("<svg").count(), 6, "{page}");
     assert!(page.matches("<circle").count() >= 3 && page.matches("<polyline").count() > 20);
     assert!(page.contains("city=Oslo") && page.contains("accuracy") && !page.contains("<script"));
+    for chart in page.split("<svg").skip(1).map(|rest| rest.split_once("</svg>").unwrap().0) {
+        // Axes and grids have other colours. A legend has two points, a bar or a dot counts as one.
+        let marks = chart.split('<').filter(|tag| tag.contains("var(--first)") || tag.contains("var(--second)"));
+        assert!(marks.map(|tag| tag.matches(',').count().max(1)).sum::<usize>() > 2, "{chart}");
+    }
+    for part in ["Data and split", "<td>at random</td>", "<td>impute</td>", "<td>one_hot</td>", "columns: city"] {
+        assert!(page.contains(part), "{part}");
+    }
+    assert_eq!(page.matches("<td class=\"cell\"").count(), 4);
+    let confusion = &result["confusion"]["test"];
+    let [[rejected, alarms], [missed, hits]]: [[f64; 2]; 2] = serde_json::from_value(confusion["counts"].clone()).unwrap();
+    let all = rejected + alarms + missed + hits;
+    assert_eq!((&confusion["classes"], Some(all)), (&json!(["false", "true"]), result["rows"]["test"].as_f64()));
+    assert_eq!(Some((rejected + hits) / all), result["metrics"]["test"]["accuracy"].as_f64());
+    assert!(missed > alarms, "three of ten are returned, and no feature tells which: {confusion}");
 }

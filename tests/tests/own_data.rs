@@ -3,6 +3,8 @@
 
 use std::fmt::Write as _;
 
+use arrow::datatypes::{DataType, TimeUnit};
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use sheaf_tests::{Sheaf, pages};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
@@ -76,4 +78,68 @@ fn what_is_proposed_for_several_tables_runs_as_it_stands() {
     assert!(again.stderr.contains("job.yaml is there already"), "{again:?}");
     let unknown = sheaf.run(&["init", "customers.json", "--target", "visit", "--to", "-"]);
     assert!(unknown.stderr.contains("has no column `visit`; it has: customer_id, visits"), "{unknown:?}");
+}
+
+#[test]
+fn what_is_proposed_for_ten_kinds_of_tables_runs_as_it_stands() {
+    /// File, its header, a row by its number, and a part of the proposal.
+    type Case = (&'static str, &'static str, fn(usize) -> String, &'static str);
+    let cases: [Case; 10] = [
+        ("two.csv", "x,label", |n| format!("{},{}", n % 7, n % 2), "objective: binary"),
+        ("words.tsv", "x\tchurn", |n| format!("{}\t{}", n % 7, ["no", "yes"][n % 2]), "positive: \"yes\""),
+        ("three.csv", "x|class", |n| format!("{}|k{}", n % 7, n % 3), "objective: multiclass"),
+        ("commas.csv", "x;Unit Cost", |n| format!("{};{n},5", n % 7), "target: \"Unit Cost\"  # a guess"),
+        ("gaps.csv", "x,price", |n| format!("{},{}", n % 7, ["NA", "1.5", "2.5", "4"][n % 4]), "IS NOT NULL"),
+        ("keyed.csv", "id,x,price", |n| format!("{n},{},{n}.5", n % 7), "key: id  # a guess"),
+        ("visits.csv", "x,patient,price", |n| format!("{},p{},{n}.5", n % 7, n % 40), "group: patient  # a guess"),
+        ("notes.csv", "x,note,price", |n| format!("{},said {n},{n}.5", n % 7), "ignore: [note]  # a guess"),
+        ("dated.csv", "x,sold,price", |n| format!("{},2026-03-{},{n}.5", n % 7, 10 + n % 20), "time: sold  # a guess"),
+        ("parted/shop=a/1.csv", "x,price", |n| format!("{},{n}.5", n % 7), "120 rows, 3 columns"),
+    ];
+    for (file, header, row, expected) in cases {
+        let sheaf = Sheaf::new(PROGRAM);
+        sheaf.write(file, &format!("{header}\n{}\n", (0..120).map(row).collect::<Vec<_>>().join("\n")));
+        let proposed = sheaf.run(&["init", file.split('/').next().unwrap()]).succeeded().stdout;
+        assert!(proposed.contains(expected), "{expected}\n{proposed}");
+        sheaf.run_job("job.yaml", "store", &["--workers", "1", "--set", "train.trees=2"]);
+    }
+}
+
+#[test]
+fn times_from_year_1_to_9999_are_written_as_microseconds() {
+    let sheaf = Sheaf::new(PROGRAM);
+    sheaf.write("t.csv", "id,seen\n1,0001-01-05T10:00:00.123456Z\n2,9999-12-31T00:00:00Z\n");
+    sheaf.write("job.yaml", "version: 1\nname: times\ntables: {t: t.csv}\nwrite: {prepared: out/}\n");
+    sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
+    sheaf.run(&["sql", "SELECT seen FROM t", "--table", "t=t.csv", "--workers", "1", "--to", "out/asked.parquet"]).succeeded();
+    let files = std::fs::read_dir(sheaf.folder().join("out")).unwrap().map(|entry| entry.unwrap().path());
+    let files: Vec<_> = files.filter(|path| path.extension().is_some_and(|ending| ending == "parquet")).collect();
+    assert_eq!(files.len(), 2, "{files:?}");
+    for path in files {
+        let file = ParquetRecordBatchReaderBuilder::try_new(std::fs::File::open(&path).unwrap()).unwrap();
+        let kind = file.schema().field_with_name("seen").unwrap().data_type();
+        assert!(matches!(kind, DataType::Timestamp(TimeUnit::Microsecond, _)), "{}: {kind}", path.display());
+    }
+}
+
+#[test]
+fn times_of_text_are_written_as_microseconds_unless_a_digit_would_be_lost() {
+    for (digits, unit) in [("123456", TimeUnit::Microsecond), ("123456789", TimeUnit::Nanosecond)] {
+        let sheaf = Sheaf::new(PROGRAM);
+        sheaf.write(
+            "t.csv",
+            &format!("seen,x,y\n1969-01-05T10:00:00.{digits}Z,1,2\n2026-01-01T00:00:00Z,2,5\n2026-01-02T00:00:00Z,3,6\n"),
+        );
+        let job = "version: 1\nname: times\ntables: {t: t.csv}\ncolumns: {key: seen, target: y}\n\
+                   train: {algorithm: linear_regression}\nwrite: {prepared: out/}\npublish: {model: times}\n";
+        sheaf.write("job.yaml", job);
+        sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
+        sheaf.run(&["predict", "times", "--store", "store", "--table", "t=t.csv", "--to", "scored"]).succeeded();
+        for folder in ["out", "scored"] {
+            let file = std::fs::File::open(sheaf.folder().join(folder).join("part-00000.parquet")).unwrap();
+            let rows = ParquetRecordBatchReaderBuilder::try_new(file).unwrap().build().unwrap().next().unwrap().unwrap();
+            assert_eq!(rows["seen"].data_type(), &DataType::Timestamp(unit, Some("UTC".into())), "{folder}");
+            assert!(format!("{:?}", rows["seen"]).contains(&format!("1969-01-05T10:00:00.{digits}")), "{rows:?}");
+        }
+    }
 }

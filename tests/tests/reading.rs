@@ -29,6 +29,20 @@ fn rows(sheaf: &Sheaf, folder: &str) -> String {
     sheaf.run(&arguments).succeeded().stdout
 }
 
+/// A digit that is another one makes no other model. The store is left as it was.
+fn assert_damage_is_told(sheaf: &Sheaf, model: &str, table: &str) {
+    let record = std::fs::read_to_string(sheaf.folder().join(format!("store/models/{model}/000001.json"))).unwrap();
+    let record: Value = serde_json::from_str(&record).unwrap();
+    let artifact = sheaf.folder().join(format!("store/objects/{}.json", record["artifact"].as_str().unwrap()));
+    let text = std::fs::read_to_string(&artifact).unwrap();
+    // The first fraction of a model is its intercept, or what its trees add to.
+    let (features, weights) = text.split_once("\"model\":").unwrap();
+    std::fs::write(&artifact, format!("{features}\"model\":{}", weights.replacen('.', ".1", 1))).unwrap();
+    let refused = sheaf.run(&["predict", model, "--store", "store", "--table", table, "--to", "damaged"]);
+    assert!(refused.code != 0 && refused.stderr.contains("is damaged"), "{model}: {refused:?}");
+    std::fs::write(&artifact, text).unwrap();
+}
+
 #[test]
 fn released_models_predict_what_they_did() {
     let sheaf = sheaf();
@@ -46,16 +60,8 @@ fn released_models_predict_what_they_did() {
             sheaf.run(&[&arguments[..], workers].concat()).succeeded();
             assert_eq!(rows(&sheaf, &to), expected, "{to}");
         }
+        assert_damage_is_told(&sheaf, model, table);
     }
-    // A digit that is another one makes no other model.
-    let record: Value =
-        serde_json::from_str(&std::fs::read_to_string(sheaf.folder().join("store/models/linear/000001.json")).unwrap()).unwrap();
-    let artifact = sheaf.folder().join(format!("store/objects/{}.json", record["artifact"].as_str().unwrap()));
-    let text = std::fs::read_to_string(&artifact).unwrap();
-    std::fs::write(&artifact, text.replacen("\"intercept\":", "\"intercept\":1", 1)).unwrap();
-    let table = "transactions=store/transactions.parquet";
-    let refused = sheaf.run(&["predict", "linear", "--store", "store", "--table", table, "--to", "damaged"]);
-    assert!(refused.stderr.contains("is damaged"), "{refused:?}");
     // They do not say which types their training found: codes without a zero are numbers, as they were.
     sheaf.write("numbers.csv", "id,zip,city\n1,10115,Bonn\n");
     let refused = sheaf.run(&["predict", "codes", "--store", "store", "--table", "rows=numbers.csv", "--to", "numbers"]);

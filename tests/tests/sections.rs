@@ -92,6 +92,7 @@ fn predictions_are_held_to_what_the_model_reads() {
     for (section, said) in [
         ("predict: {where: \"amount < 5) OR (1 = 1\", to: out/}\n", "job.yaml:"),
         ("predict: {where: amuont < 5, to: out/}\n", "`amuont` not found"),
+        ("predict: {keep: duoble, to: out/}\n", "did you mean `double`?"),
         ("predict: {keep: town, to: out/}\n", "`town`"),
         ("predict: {tables: {rows: nothing/}, to: out/}\n", "nothing found"),
         (

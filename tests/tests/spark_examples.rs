@@ -37,7 +37,11 @@ fn column(rows: &[Value], name: &str) -> Vec<f64> {
 }
 
 fn close(found: &[f64], expected: &[f64]) {
-    let same = found.len() == expected.len() && found.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-9);
+    within(1e-9, found, expected);
+}
+
+fn within(most: f64, found: &[f64], expected: &[f64]) {
+    let same = found.len() == expected.len() && found.iter().zip(expected).all(|(a, b)| (a - b).abs() < most);
     assert!(same, "{found:?} is not {expected:?}");
 }
 
@@ -74,11 +78,12 @@ fn words_are_counted() {
 #[test]
 fn columns_are_selected() {
     // Every value of `c` and of `d` stands once, so that both say as much; of equals the first column is kept.
-    let table = "clicked,d,c,b,a\n1,s1.0,s18,s0,s0\n0,s0.0,s12,s1,s0\n0,s0.1,s15,s0,s1\n";
+    // Spark's example prints that one, too: 18, 12, 15.
+    let table = "clicked,a,b,c,d\n1,s0,s0,s18,s1.0\n0,s0,s1,s12,s0.0\n0,s1,s0,s15,s0.1\n";
     let classes = "columns: {target: clicked}\ntrain: {algorithm: logistic_regression}\n";
     let kept = |rows: &[Value]| rows[0].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     let rows = features(table, "[{select: {columns: '*', top: 1}}, {one_hot: '*'}]", classes);
-    assert_eq!(kept(&rows), ["clicked", "d"]);
+    assert_eq!(kept(&rows), ["c", "clicked"]);
 
     let table = "label,f1,f2,f3,f4,f5,f6\n3,1.7,4.4,7.6,5.8,9.6,2.3\n2,8.8,7.3,5.7,7.3,2.2,4.1\n3,1.2,9.5,2.5,3.1,8.7,2.5\n\
                  2,3.7,9.2,6.1,4.1,7.5,3.8\n4,8.9,5.2,7.8,8.3,5.2,3.0\n4,7.9,8.5,9.2,4.0,9.4,2.1\n";
@@ -108,8 +113,9 @@ fn numbers_are_scaled_and_binned() {
 
 #[test]
 fn categories_become_numbers() {
-    let rows = features("category\na\nb\nc\na\na\nc\n", "[{ordinal: {columns: category, order: [a, c, b]}}]", "");
-    close(&column(&rows, "category"), &[0.0, 2.0, 1.0, 0.0, 0.0, 1.0]);
+    for step in ["[{ordinal: {columns: category, order: frequency}}]", "[{ordinal: {columns: category, order: [a, c, b]}}]"] {
+        close(&column(&features("category\na\nb\nc\na\na\nc\n", step, ""), "category"), &[0.0, 2.0, 1.0, 0.0, 0.0, 1.0]);
+    }
     let back = "SELECT (make_array('a', 'c', 'b'))[i + 1] FROM t";
     let labels = query(&[("t", "i\n0\n2\n1\n0\n0\n1\n")], back);
     assert_eq!(json!(labels), json!([["a"], ["b"], ["c"], ["a"], ["a"], ["c"]]));
@@ -180,7 +186,7 @@ predict: {tables: {t: new.csv}, to: scored/}
     assert!(near, "{found:?}");
 }
 
-/// The result of a search over a table (ml-tuning.html), which scores the table `new`.
+/// The result of a job over a table, as a search (ml-tuning.html), which scores the table `new`.
 fn searched(sheaf: &Sheaf, sections: &str) -> Value {
     let head = "version: 1\nname: guide\ntables: {t: t.csv}\ncolumns: {target: label, key: id}\npredict: {tables: {t: new.csv}, to: out/}";
     sheaf.write("job.yaml", &format!("{head}\n{sections}"));
@@ -228,4 +234,154 @@ tune: {space: {train.l2: [0.1, 0.01], train.fitIntercept: [false, true], train.l
     let penalties: Vec<f64> =
         trials.as_array().unwrap().iter().map(|trial| trial["settings"]["train.l2"].as_f64().unwrap()).collect();
     assert!(penalties.len() == 5 && penalties.is_sorted() && (predicted(&sheaf)[0] - 21.0).abs() < 0.2, "{penalties:?}");
+}
+
+/// Spark's scalers do not centre. scikit-learn 1.9: RobustScaler(with_centering=False), StandardScaler(with_mean=False).
+#[test]
+fn robust_scaler_and_standard_scaler() {
+    let steps = "[{robust: {columns: a, center: false}}, {standardize: {columns: b, center: false}}]";
+    let rows = features("a,b\n1,1\n2,2\n4,4\n8,8\n35,35\n", steps, "");
+    close(
+        &column(&rows, "a"),
+        &[0.16666666666666666, 0.3333333333333333, 0.6666666666666666, 1.3333333333333333, 5.833333333333333],
+    );
+    close(
+        &column(&rows, "b"),
+        &[0.07856742013183861, 0.15713484026367722, 0.31426968052735443, 0.6285393610547089, 2.7498597046143516],
+    );
+}
+
+/// Rows that did not train get the mean target of their category, and that of all rows where it is new.
+#[test]
+fn target_encoder() {
+    let table = "kind,label,part\na,0,test\nb,0,test\nc,0,test\na,1,train\na,2,train\na,6,train\nb,7,train\nb,9,train\n";
+    let more = "columns: {target: label}\nsplit: {column: part}\ntrain: {algorithm: linear_regression}\n";
+    let rows = features(table, "[{target_encode: {columns: kind, smoothing: 0}}]", more);
+    close(&column(&rows[..3], "kind"), &[3.0, 8.0, 5.0]);
+}
+
+/// Spark's ln((n + 1) / (d + 1)), without the collisions of its twenty slots.
+#[test]
+fn tf_idf() {
+    let table =
+        "id,text\n0,Hi I heard about Spark\n1,I wish Java could use case classes\n2,Logistic regression models are neat\n";
+    let rows = features(table, r"[{tf_idf: {columns: text, pattern: '\S+', idf: spark, norm: none}}]", "");
+    let (once, twice) = (std::f64::consts::LN_2, 0.28768207245178085);
+    // about, heard, hi, i, spark
+    within(1e-6, &column(rows[0]["text"].as_array().unwrap(), "value"), &[once, once, once, twice, once]);
+}
+
+/// Sixty rows in the place of Spark's data files: two numbers, and further columns made of the id and them.
+fn sixty(names: &str, more: impl Fn(u32, u32, u32) -> String) -> String {
+    let row = |id: u32| {
+        let x = id * 7 % 23;
+        let y = id * 5 % 13 + x / 4;
+        format!("{id},{x},{y},{}\n", more(id, x, y))
+    };
+    format!("id,x,y,{names}\n{}", (0..60).map(row).collect::<String>())
+}
+
+fn class(id: u32, x: u32, y: u32) -> u32 {
+    (x + 2 * y + id % 11) / 14 % 3
+}
+
+const NEW: &str = "id,x,y\n0,2,3\n1,10,8\n2,20,16\n3,12,1\n";
+
+/// The rows of a query over what jobs have written.
+fn asked(sheaf: &Sheaf, tables: &[&str], sql: &str) -> Vec<Value> {
+    let mut arguments = vec!["sql", "--workers", "1", "-o", "json", sql];
+    arguments.extend(tables.iter().flat_map(|table| ["--table", *table]));
+    sheaf.run(&arguments).succeeded().stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+/// regParam 0.3 and elasticNetParam 0.8. scikit-learn 1.9: LogisticRegression(C=1/18, l1_ratio=0.8, solver="saga", tol=1e-13).
+#[test]
+fn multiclass_logistic_regression_with_elastic_net() {
+    let sheaf = sheaf();
+    sheaf.write("t.csv", &sixty("label", |id, x, y| class(id, x, y).to_string()));
+    sheaf.write("new.csv", NEW);
+    let sections = "train: {algorithm: logistic_regression, task: multiclass, l1: 0.24, l2: 0.06, standardization: false}
+evaluate: {metrics: [log_loss]}";
+    within(1e-5, &[searched(&sheaf, sections)["metrics"]["train"]["log_loss"].as_f64().unwrap()], &[0.8313912001101295]);
+    assert_eq!(predicted(&sheaf), [1.0, 1.0, 2.0, 2.0]);
+}
+
+/// A job for each class, and the likeliest by SQL. scikit-learn 1.9: OneVsRestClassifier(LogisticRegression(C=inf, tol=1e-12)).
+#[test]
+fn one_vs_rest() {
+    let sheaf = sheaf();
+    sheaf.write("new.csv", NEW);
+    for one in 0..3 {
+        sheaf.write("t.csv", &sixty("label", |id, x, y| (class(id, x, y) == one).to_string()));
+        searched(&sheaf, "train: {algorithm: logistic_regression}");
+        std::fs::rename(sheaf.folder().join("out"), sheaf.folder().join(format!("of{one}"))).unwrap();
+    }
+    let sql = "SELECT CASE greatest(p, q, r) WHEN p THEN 0 WHEN q THEN 1 ELSE 2 END AS label, greatest(p, q, r) AS best
+        FROM (SELECT a.id, a.probability AS p, b.probability AS q, c.probability AS r FROM a JOIN b ON a.id = b.id JOIN c ON a.id = c.id)
+        ORDER BY id";
+    let rows = asked(&sheaf, &["a=of0", "b=of1", "c=of2"], sql);
+    assert_eq!(column(&rows, "label"), [1.0, 1.0, 0.0, 1.0]);
+    within(1e-6, &column(&rows, "best"), &[0.8960546221882199, 0.3877140599128623, 0.6918469076133018, 0.6343343171166582]);
+}
+
+/// The Gaussian family with one feature: the job fits, SQL sums up. SciPy 1.17: linregress(x, y), the AIC by norm.logpdf.
+#[test]
+fn generalized_linear_regression() {
+    let (sheaf, table) = (sheaf(), sixty("label", |_, _, y| y.to_string()));
+    sheaf.write("t.csv", &table);
+    sheaf.write("new.csv", &table);
+    searched(&sheaf, "features: [{keep: [x]}]\ntrain: {algorithm: linear_regression}");
+    let sql = "SELECT slope, sqrt(deviance / (n - 2) / sxx) AS se, slope / sqrt(deviance / (n - 2) / sxx) AS ratio, p, deviance,
+            n * (ln(2 * pi() * deviance / n) + 1) + 6 AS aic
+        FROM (SELECT count(*) AS n, regr_slope(prediction, x) AS slope, regr_sxx(y, x) AS sxx, corr_p(x, y) AS p,
+            sum((y - prediction) * (y - prediction)) AS deviance FROM t JOIN s ON t.id = s.id)";
+    let rows = asked(&sheaf, &["t=t.csv", "s=out"], sql);
+    let found = ["slope", "se", "ratio", "p", "deviance", "aic"].map(|name| column(&rows, name)[0]);
+    within(
+        1e-6,
+        &found,
+        &[0.1133186166298749, 0.07148146984221558, 1.58528660476636, 0.11833893650474256, 805.4978660779988, 332.09958345668633],
+    );
+}
+
+/// scikit-learn 1.9, of x, y, u and v: f_classif gives p = 1e-16, 0.129, 0.091 and 1; mutual_info_classif 0.549, 0.115, 0.032 and 0.
+#[test]
+fn columns_are_selected_by_information_share_and_p() {
+    let table = sixty("u,v,label", |id, x, _| format!("{},{},{}", id % 9, id % 2, x + id % 9 > 14));
+    let more = "columns: {key: id, target: label}\ntrain: {algorithm: logistic_regression}\n";
+    for (how, kept) in [("by: mutual_information, top: 2", "xy"), ("share: 0.75", "uxy"), ("fpr: 0.1", "ux")] {
+        let rows = features(&table, &format!("[{{select: {{columns: '*', {how}}}}}]"), more);
+        let found: String = ["u", "v", "x", "y"].into_iter().filter(|name| rows[0].get(*name).is_some()).collect();
+        assert_eq!(found, kept, "{how}");
+    }
+}
+
+/// SciPy 1.17: pearsonr, spearmanr, kendalltau(method="asymptotic"), f_oneway, ks_2samp with kstwobign.sf, chi2_contingency(lambda_=0,
+/// correction=False), chisquare, kstest(method="asymp"); scikit-learn's mutual_info_score.
+#[test]
+fn tests_in_sql_are_those_of_scipy() {
+    let cases = [
+        ("corr_p(x, y)", 0.11833893650474277),
+        ("spearman(x, y)", 0.15579614382535137),
+        ("spearman_p(x, y)", 0.23456546433746886),
+        ("kendall(x, y)", 0.045665165317140294),
+        ("kendall_p(x, y)", 0.6214553262715119),
+        ("anova(c, x)", 2.069163843747213),
+        ("anova_p(c, x)", 0.1356741345352825),
+        ("ks(g, y)", 0.1875),
+        ("ks_p(g, y)", 0.6700416225892298),
+        ("mutual_information(g, c)", 0.007150716991654454),
+        ("mutual_information_p(g, c)", 0.6511319172094618),
+        ("chi_squared_fit(y + 9, c + 9)", 47.61692789968653),
+        ("chi_squared_fit_p(y + 9, c + 9)", 0.855790990910565),
+        ("ks_normal((x - 10) / 8.0)", 0.10564977366685535),
+        ("ks_normal_p((x - 10) / 8.0)", 0.5145807357797103),
+        ("ks_uniform(y / 16.0)", 0.16666666666666669),
+        ("ks_uniform_p(y / 16.0)", 0.07134474750110725),
+    ];
+    let table = sixty("g,c", |id, x, y| format!("{},{}", x + id % 9 > 14, y % 3));
+    let calls: Vec<String> = cases.iter().enumerate().map(|(at, (call, _))| format!("{call} AS v{at:02}")).collect();
+    let rows = query(&[("t", table.as_str())], &format!("SELECT {} FROM t", calls.join(", ")));
+    let found: Vec<f64> = rows[0].as_array().unwrap().iter().filter_map(Value::as_f64).collect();
+    close(&found, &cases.map(|(_, value)| value));
 }

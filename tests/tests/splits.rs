@@ -121,3 +121,54 @@ write: {features: features/}
         failed.stderr
     );
 }
+
+#[test]
+fn backtests_are_shown_by_date() {
+    let sheaf = sheaf();
+    sheaf.write("job.yaml", &JOB.replace("SPLIT", "{by: time, test: 10d, gap: 2d, folds: 2}"));
+    let shown = sheaf.run(&["run", "job.yaml", "--workers", "1", "--report", "report.html"]).succeeded().stdout;
+    let page = std::fs::read_to_string(sheaf.folder().join("report.html")).unwrap();
+    for date in ["2026-03-09", "2026-03-19"] {
+        for text in [&shown, &page] {
+            assert!(text.lines().any(|line| line.contains(date) && line.contains("200") && line.contains("0.")), "{text}");
+        }
+    }
+    assert!(page.contains("test begins at 2026-03-31; 2 folds"), "{page}");
+}
+
+#[test]
+fn a_gap_stands_before_validation_and_before_test() {
+    let result = run(&sheaf(), "{by: time, test: 10d, validation: 30d, gap: 7d}", &["--workers", "1"]);
+    let rows = ["train", "validation", "test"].map(|segment| result["rows"][segment].as_u64().unwrap());
+    assert_eq!(rows, [46 * 20, 30 * 20, 10 * 20]);
+}
+
+#[test]
+fn folds_are_drawn_of_the_training_rows_of_tables_and_of_a_column() {
+    let sheaf = sheaf();
+    let sizes = |result: &Value| serde_json::from_value::<Vec<u64>>(result["folds"]["rows"].clone()).unwrap();
+    let views = "{sales: sales.csv, early: {sql: SELECT * FROM sales WHERE shop < 16}, late: {sql: SELECT * FROM sales WHERE shop >= 16}}";
+    let job = JOB.replace("{sales: sales.csv}", views).replace("SPLIT", "{by: tables, train: early, test: late, folds: 3}");
+    sheaf.write("job.yaml", &job);
+    let tables = sizes(&sheaf.run_job("job.yaml", "store", &["--workers", "1"]).json());
+    assert!(tables.iter().sum::<u64>() == 1600 && tables.iter().all(|rows| (433..633).contains(rows)), "{tables:?}");
+
+    let split = "{by: column, column: part, folds: 2}
+shard_rows: 500
+prepare: SELECT *, CASE WHEN shop < 16 THEN 'train' ELSE 'test' END AS part FROM sales";
+    sheaf.write("job.yaml", &JOB.replace("SPLIT", split).replace("time: day", "group: shop"));
+    let [one, two] = ["1", "2"].map(|workers| sheaf.run_job("job.yaml", workers, &["--workers", workers]).json());
+    let groups = sizes(&one);
+    assert!(groups.iter().sum::<u64>() == 1600 && groups.iter().all(|rows| rows.is_multiple_of(100)), "whole shops: {groups:?}");
+    assert_eq!((&one["model"]["sha256"], &one["folds"]), (&two["model"]["sha256"], &two["folds"]));
+}
+
+#[test]
+fn a_random_split_keeps_the_rows_of_a_group_together() {
+    let sheaf = sheaf();
+    sheaf.write("job.yaml", &JOB.replace("SPLIT", "{by: random, test: 0.5}").replace("time: day", "group: shop"));
+    let shown = sheaf.run(&["data", "head", "job.yaml", "--after", "features", "-n", "200", "-o", "json"]).succeeded().stdout;
+    let rows: Vec<Value> = shown.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert!(["train", "test"].iter().all(|segment| rows.iter().any(|row| row["segment"] == *segment)), "{shown}");
+    assert!(rows.iter().all(|a| rows.iter().all(|b| a["shop"] != b["shop"] || a["segment"] == b["segment"])), "{shown}");
+}

@@ -123,6 +123,46 @@ fn a_new_kind_is_a_file_and_a_line() {
     }
 }
 
+/// The product's files by name, without their tests.
+fn product() -> Vec<(String, String)> {
+    let code = |file: &Path| std::fs::read_to_string(file).unwrap().split("#[cfg(test)]").next().unwrap().to_owned();
+    let files = all_files().into_iter().map(|file| (name(&file), code(&file)));
+    files.filter(|(file, _)| file.contains("/src/") && !file.contains("tests")).collect()
+}
+
+#[test]
+fn learners_checks_and_metrics_are_named_where_they_live() {
+    let (product, mut strays) = (product(), Vec::new());
+    let mut only_in = |word: &str, homes: &[&str]| {
+        let quoted = format!("\"{word}\"");
+        let others = product.iter().filter(|(file, _)| !homes.iter().any(|home| file.starts_with(*home)));
+        strays.extend(others.filter(|(_, code)| code.contains(&quoted)).map(|(file, _)| format!("{file} names {word}")));
+    };
+    for learner in sheaf_learn::registry::learners() {
+        only_in(learner.name, &[&format!("learn/src/algorithms/{}.rs", learner.name)]);
+    }
+    // Words that say something else elsewhere.
+    let words = ["length", "null_fraction", "range", "regex", "sql"];
+    for check in sheaf_job::reference::KINDS.iter().filter(|check| !words.contains(&check.name)) {
+        only_in(check.name, &[&format!("job/src/checks/{}.rs", check.name)]);
+    }
+    // Also objectives, figures of drift, aims of a threshold, and what comparisons and reports single out.
+    let words = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc"];
+    for metric in sheaf_learn::metrics::all().filter(|metric| !words.contains(&metric.name)) {
+        only_in(metric.name, &["learn/src/metrics/"]);
+    }
+    assert!(strays.is_empty(), "{strays:#?}");
+}
+
+/// A `match` over all kinds would have to hear of a new one.
+#[test]
+fn no_file_lists_the_kinds_of_model() {
+    for (file, code) in product() {
+        let lists = sheaf_learn::model::KINDS.iter().all(|(kind, _)| code.contains(&format!("Model::{kind}(")));
+        assert!(!lists, "{file} names every kind of model: ask `Kind` instead");
+    }
+}
+
 #[test]
 fn pure_rooms_stay_pure() {
     for room in ["learn", "cluster"] {

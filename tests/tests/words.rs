@@ -82,3 +82,14 @@ train: {algorithm: logistic_regression}
     let record = std::fs::metadata(sheaf.folder().join("store/jobs").join(job).join("model.json")).unwrap();
     assert!(record.len() < 2 << 20, "the record has {} bytes", record.len());
 }
+
+#[test]
+fn stop_words_are_those_of_the_language() {
+    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    sheaf.write("t.csv", "id,text\n1,Die Suppe für uns und the Brot\n");
+    let steps = "[{count_words: {columns: text, stop_words: german}}]";
+    sheaf.write("job.yaml", &format!("version: 1\nname: words\ntables: {{t: t.csv}}\nfeatures: {steps}\n"));
+    let row = sheaf.run(&["data", "head", "job.yaml", "--after", "features", "-o", "json"]).succeeded().json();
+    let words: Vec<&str> = row["text"].as_array().unwrap().iter().filter_map(|word| word["word"].as_str()).collect();
+    assert_eq!(words, ["brot", "suppe", "the"]);
+}

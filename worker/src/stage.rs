@@ -9,6 +9,7 @@ use std::time::Instant;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::microseconds;
 use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::rows::CompiledRows;
 use sheaf_dataflow::sink::materialise;
@@ -98,6 +99,7 @@ pub struct StageRunner {
 enum Kind {
     Steps(Arc<Steps>),
     Count(Reader),
+    Times { reader: Reader, chunks: Vec<u32> },
     Materialise { dataset: Box<Dataset>, area: String },
     Write { reader: Reader, rows: CompiledRows, chunks: Vec<u32>, to: Option<Place> },
 }
@@ -113,6 +115,10 @@ impl StageRunner {
             Work::Count { dataset } => {
                 let units = dataset.units();
                 (units, Kind::Count(Reader::open(Arc::new(dataset), bench.stores.clone(), None).await?))
+            }
+            Work::Times { dataset, columns, chunks } => {
+                let reader = Reader::open(Arc::new(dataset), bench.stores.clone(), Some(columns)).await?;
+                (chunks.len().saturating_sub(1) as u32, Kind::Times { reader, chunks })
             }
             Work::Materialise { dataset, area } => (1, Kind::Materialise { dataset: Box::new(dataset), area }),
             Work::Steps { dataset, view, program } => {
@@ -272,6 +278,11 @@ impl StageRunner {
             Kind::Count(reader) => {
                 let rows = reader.count(task).await?;
                 Ok((rows.to_string(), (rows, None)))
+            }
+            Kind::Times { reader, chunks } => {
+                let shards = chunks[task as usize]..chunks[task as usize + 1];
+                let _grant = self.bench.cache.budget().work(reader.working_bytes(shards.clone()).await?).await;
+                Ok((microseconds::suffice(reader, shards).await?.to_string(), (0, None)))
             }
             Kind::Materialise { dataset, area } => {
                 let written = materialise(dataset, &self.bench.stores, area).await?;

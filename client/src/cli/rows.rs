@@ -183,6 +183,15 @@ pub struct ProfileArgs {
     /// Counts rows that stand there twice, too, and with --target those that differ in it alone
     #[arg(long)]
     pub duplicates: bool,
+    /// Shows a histogram of so many equal bins for every column of numbers, dates or times
+    #[arg(long, value_name = "BINS", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub histogram: Option<u16>,
+    /// Column that says how much a row counts: adds weighted means and variances, and weighs histograms
+    #[arg(long, value_name = "COLUMN")]
+    pub weight: Option<String>,
+    /// Column that says when a row is: warns of dates and times after it [default: the job's]
+    #[arg(long, value_name = "COLUMN")]
+    pub time: Option<String>,
     /// What may be read.
     #[command(flatten)]
     pub roots: RootArgs,

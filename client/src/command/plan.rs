@@ -25,9 +25,16 @@ pub async fn plan(args: PlanArgs) -> Result<Exit, Failure> {
     let (registry, documents) = (Registry::new(stores.clone(), &store), Documents::new(stores.clone(), &store));
     let sources = Sources { stores: &stores, registry: &registry, documents: &documents };
     let plan = plan_job(&sources, &job, now_ns).await.map_err(|fault| refused(&loaded, fault))?;
+    let history = job.tables.iter().find(|table| !table.made.is_empty()).and_then(|table| table.sql.as_deref());
     match args.output {
-        Format::Json => print_json(&serde_json::to_value(&plan).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?),
-        Format::Table => print(&text(&plan, args.sql, &Look::stdout())),
+        Format::Json => {
+            let mut all = serde_json::to_value(&plan).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
+            if let Some(sql) = history {
+                all["history"] = sql.into();
+            }
+            print_json(&all)
+        }
+        Format::Table => print(&text(&plan, history, args.sql, &Look::stdout())),
     }
 }
 
@@ -38,7 +45,7 @@ fn refused(loaded: &setup::Loaded, fault: Fault) -> Failure {
     if internal { failure } else { Failure { exit: Exit::Usage, ..failure } }
 }
 
-fn text(plan: &Plan, with_sql: bool, look: &Look) -> String {
+fn text(plan: &Plan, history: Option<&str>, with_sql: bool, look: &Look) -> String {
     let columns: Vec<Vec<String>> = plan
         .columns
         .iter()
@@ -49,6 +56,10 @@ fn text(plan: &Plan, with_sql: bool, look: &Look) -> String {
     let heads =
         [("column", Align::Left), ("type", Align::Left), ("role", Align::Left), ("used", Align::Left), ("why", Align::Left)];
     let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(look, &heads, &columns), plan.phases.join("\n  "));
+    if let Some(sql) = history {
+        out.push_str("\nHistory, as SQL\n");
+        sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));
+    }
     if with_sql {
         out.push_str("\nSQL\n");
         plan.sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));

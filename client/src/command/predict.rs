@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 use sheaf_coordinator::driver::chunks;
+use sheaf_dataflow::microseconds;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::Reader;
+use sheaf_dataflow::rows::CompiledRows;
 use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::stores::{Stores, is_remote};
 use sheaf_job::Details;
@@ -178,7 +180,14 @@ async fn local(
     let dataset = prepared(&planned, stores, scratch).await?;
     let scored = sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema);
     let reader = Reader::open(Arc::new(dataset.clone()), stores.clone(), scored.inputs()).await?;
-    let compiled = scored.compile(reader.schema(), &stores.session(planned.now_ns)).map_err(Fault::from)?;
+    let mut compiled = scored.compile(reader.schema(), &stores.session(planned.now_ns)).map_err(Fault::from)?;
+    let times = microseconds::deciding(&reader.schema(), &compiled.schema());
+    if !times.is_empty() {
+        let times = Reader::open(Arc::new(dataset.clone()), stores.clone(), Some(times)).await?;
+        if microseconds::suffice(&times, 0..dataset.shards()).await? {
+            compiled = CompiledRows::InMicroseconds(Box::new(compiled));
+        }
+    }
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
     let mut output = target.open(stores).await?;
     let fits = output.check_rows(compiled.schema()).await;

@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use serde_json::json;
-use sheaf_dataflow::described::{Asked, Described, Rows, job_of};
+use sheaf_dataflow::described::{Asked, Described, Histogram, Rows, Weighted, job_of};
 use sheaf_dataflow::query::local::{Local, LocalOptions};
 use sheaf_dataflow::stores::is_remote;
 use sheaf_job::checks::PREPARED;
@@ -21,7 +21,7 @@ use super::scored::root_of;
 use super::{print, print_json, setup, sql};
 use crate::cli::{FileArgs, Format, ProfileArgs};
 use crate::failure::Failure;
-use crate::render::{Align, Look, format, table};
+use crate::render::{Align, Look, format, plot, table};
 
 /// Values of a column whose rows are described by themselves.
 const GROUPS: usize = 10;
@@ -43,11 +43,13 @@ pub async fn profile(args: ProfileArgs) -> Result<Exit, Failure> {
         let rows = Rows { local: &local, stores: &stores, job, now_ns };
         rows.describe(&asked).await.map_err(Fault::from)
     };
-    let described = describe(&job, Asked { target: target.clone(), duplicates: args.duplicates }).await?;
+    let (weight, time) = (args.weight.clone(), args.time.clone());
+    let wanted = Asked { target: target.clone(), duplicates: false, bins: args.histogram, weight, time };
+    let described = describe(&job, Asked { duplicates: args.duplicates, ..wanted.clone() }).await?;
     let mut groups = Vec::new();
     if let Some(by) = &args.by {
         for (shown, condition) in values_of(&described, by)? {
-            let rows = describe(&of_group(&job, &condition), Asked { target: target.clone(), duplicates: false }).await?;
+            let rows = describe(&of_group(&job, &condition), wanted.clone()).await?;
             if rows.rows == 0 {
                 let hint = "times and long texts are not told apart here: make a column of short values in a SELECT, as `CAST(at AS DATE)`";
                 return Err(Failure::usage(format!("--by: no row of `{by}` is found by its value {shown}; {hint}")));
@@ -146,11 +148,34 @@ fn text(described: &Described, target: Option<&str>, look: &Look) -> String {
         let told: Vec<Vec<String>> = described.target.iter().take(TOLD).map(line).collect();
         out += &format!("\nWhat columns say of {target}\n{}", table(look, &heads, &told));
     }
+    if !described.weighted.is_empty() {
+        let heads = [("column", Align::Whole), ("weight", Align::Right), ("mean", Align::Right), ("variance", Align::Right)];
+        let line = |of: &Weighted| {
+            vec![of.column.clone(), format::number(of.weight), format::number(of.mean), format::number(of.variance)]
+        };
+        let lines: Vec<Vec<String>> = described.weighted.iter().map(line).collect();
+        out += &format!("\nBy weight\n{}", table(look, &heads, &lines));
+    }
+    for column in &described.columns {
+        out.extend(described.histograms.iter().find(|of| of.column == column.name).map(|of| bins(column, of, look)));
+    }
     if !described.warnings.is_empty() {
         out += "\nWhat deserves a look\n";
         described.warnings.iter().for_each(|warning| out += &format!("  {warning}\n"));
     }
     out
+}
+
+/// A histogram, a line for each bin.
+fn bins(column: &ColumnProfile, histogram: &Histogram, look: &Look) -> String {
+    let all = histogram.counts.iter().sum::<f64>().max(f64::MIN_POSITIVE);
+    let most = histogram.counts.iter().copied().fold(0.0, f64::max);
+    let line = |(from, count): (&f64, &f64)| {
+        vec![value(column, *from), format::percent(count / all), plot::bar(count / most, look.width / 3, look)]
+    };
+    let lines: Vec<Vec<String>> = histogram.edges.iter().zip(&histogram.counts).map(line).collect();
+    let heads = [("from", Align::Right), ("share", Align::Right), ("", Align::Whole)];
+    format!("\nHistogram of {}\n{}", column.name, table(look, &heads, &lines))
 }
 
 fn row(column: &ColumnProfile, look: &Look) -> Vec<String> {

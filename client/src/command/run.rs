@@ -149,5 +149,5 @@ pub fn finish(ended: Ended, show: impl FnOnce(JobError) -> Failure) -> Result<Ex
 /// A job error from the wire.
 pub fn domain_error(error: v1::JobError) -> JobError {
     let hint = (!error.hint.is_empty()).then_some(error.hint);
-    JobError { path: error.path, message: error.message, hint }
+    JobError { hint, ..JobError::at(error.path, error.message) }
 }

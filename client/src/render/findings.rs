@@ -1,6 +1,6 @@
 //! What a search and a closer look at a model have found, as tables for the terminal and the report alike.
 //!
-//! Keys read, all optional: `tune`, `decision`, `intervals`, `baselines`, `slices`, `fairness`, `explanation`.
+//! Keys read, all optional: `tune`, `folds`, `decision`, `intervals`, `baselines`, `slices`, `fairness`, `explanation`.
 
 use serde_json::Value;
 
@@ -70,6 +70,22 @@ impl Sheet {
         let tables = parts.iter().map(table).collect::<Vec<_>>().join("\n");
         format!("{}\n{tables}{}", look.bold(&wrap(&self.title, look.width, 0)), more.unwrap_or_default())
     }
+}
+
+/// The metrics of folds by time, the newest date first.
+pub fn backtests(result: &Value) -> Option<Sheet> {
+    let folds = result.get("folds")?;
+    let metrics = entries(folds, "metrics");
+    let row = |(fold, from): (usize, &Value)| -> Vec<String> {
+        let rows = folds["rows"][fold].as_u64().map_or_else(String::new, format::count);
+        [shown(from), rows].into_iter().chain(metrics.iter().map(|(_, metric)| shown(&metric["values"][fold]))).collect()
+    };
+    let rows: Vec<Vec<String>> = list(folds, "from").iter().enumerate().rev().map(row).collect();
+    if rows.is_empty() {
+        return None;
+    }
+    let heads = std::iter::once("rows").chain(metrics.iter().map(|(name, _)| *name));
+    Some(Sheet::new("backtests: each by a model of the rows before it".to_owned(), "from", heads, rows))
 }
 
 /// The trials of a search, the best first.

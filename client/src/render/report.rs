@@ -29,6 +29,7 @@ pub fn job_result(result: &Value, look: &Look) -> String {
         findings::leaderboard(result).map(|sheet| sheet.text(look)),
         metrics(result, look),
         folds(result, look),
+        findings::backtests(result).map(|sheet| sheet.text(look)),
         classes::measures(result, look),
         classes::confusion(result, look),
         findings::closer(result, look),

@@ -221,9 +221,9 @@ mod tests {
         let axes = Axes { x: "x", y: "y", unit: false };
         let line = |points: Vec<(f64, f64)>| Line { name: "loss", points, faint: false };
         let curve = lines(&axes, &[line(vec![(0.0, 3.0), (1.0, 2.0), (2.0, 1.5)])]).expect("points");
-        assert!(
-            curve.contains("<polyline") && curve.contains("var(--first)") && curve.contains(">loss<") || curve.contains("loss")
-        );
+        // The legend's line has two points.
+        let is_data = |tag: &str| tag.starts_with("polyline") && tag.contains("var(--first)") && tag.matches(',').count() == 3;
+        assert!(curve.split('<').any(is_data) && curve.contains("loss"), "{curve}");
         let dots = points(&axes, &[(1.0, 1.1), (2.0, 1.9), (3.0, 3.2)]).expect("points");
         assert_eq!(dots.matches("<circle").count(), 3);
         let bins = histogram(&axes, &(0..300).map(|i| f64::from(i * 7 % 97)).collect::<Vec<_>>()).expect("values");

@@ -24,6 +24,10 @@ pub fn search(result: &Value) -> Option<String> {
     sheets(findings::leaderboard(result))
 }
 
+pub fn backtests(result: &Value) -> Option<String> {
+    sheets(findings::backtests(result))
+}
+
 pub fn certainty(result: &Value) -> Option<String> {
     sheets(findings::certainty(result))
 }

@@ -6,6 +6,7 @@ mod card;
 mod charts;
 mod findings;
 mod quality;
+mod recipe;
 
 use serde_json::Value;
 
@@ -23,7 +24,10 @@ pub fn page(result: &Value) -> String {
         head(result),
         section("At work", at_work::seen(&result["monitor"], &result["observations"])),
         measures(result),
+        section("At past dates", findings::backtests(result)),
+        section("Data and split", recipe::data(result)),
         section("Checks of the data", checks(result)),
+        section("Feature steps", recipe::steps(result)),
         section("The search", findings::search(result)),
         section("How it decides", findings::decision(result)),
         section("How certain that is", findings::certainty(result)),

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
+use arrow_schema::SchemaRef;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::stage::StagePlan;
 use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::microseconds;
 use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::rows::Rows;
 use sheaf_job::{Format, Mode};
@@ -71,8 +73,9 @@ pub async fn write(driver: &mut Driver, dataset: &Dataset, rows: Rows, target: &
 }
 
 async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output::Target) -> Result<Written, Fault> {
+    let (rows, schema) = as_written(driver, dataset, rows).await?;
     let mut output = place.open(&driver.context.stores).await?;
-    if let Err(fault) = fits(driver, dataset, &rows, &mut output).await {
+    if let Err(fault) = output.check_rows(schema).await {
         output.discard().await;
         return Err(fault);
     }
@@ -108,12 +111,21 @@ fn tally(ended: &Ended) -> Result<Option<Tally>, Fault> {
     Ok(decode_outputs(bytes)?.into_iter().find_map(|output| output.tally))
 }
 
-/// Whether the rows can stand where they are to go: found out before any of them is made.
-async fn fits(driver: &Driver, dataset: &Dataset, rows: &Rows, output: &mut output::Output) -> Result<(), Fault> {
+/// The rows with the unit that their times need, and their columns.
+async fn as_written(driver: &mut Driver, dataset: &Dataset, rows: Rows) -> Result<(Rows, SchemaRef), Fault> {
     let stores = &driver.context.stores;
-    let reader = Reader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?;
-    let session = stores.session(dataset.now_ns.unwrap_or_default());
-    output.check_rows(rows.clone().compile(reader.schema(), &session)?.schema()).await
+    let read = Reader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
+    let written = rows.compile(SchemaRef::clone(&read), &stores.session(dataset.now_ns.unwrap_or_default()))?.schema();
+    let (columns, chunks) = (microseconds::deciding(&read, &written), chunks(dataset.boundaries(), dataset.shards()));
+    if columns.is_empty() {
+        return Ok((rows, written));
+    }
+    let plan = StagePlan::tasks(chunks.len() as u32 - 1);
+    let ended = driver.stage(plan, Work::Times { dataset: dataset.clone(), columns, chunks }, false).await?;
+    Ok(match phases::outputs::<bool>(&ended)?.contains(&false) {
+        true => (rows, written),
+        false => (Rows::InMicroseconds(Box::new(rows)), microseconds::schema(&written)),
+    })
 }
 
 /// First shard of each file and, last, the number of shards: a file per load unit with rows of its own.

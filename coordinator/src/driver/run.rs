@@ -63,6 +63,7 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
         report.parts.insert("tune", tuned.told);
     }
     let job = &job;
+    report.parts.insert("recipe", recipe(job));
     explain::named(job, &pipeline.schema)?;
     for warning in profile_warnings(&pipeline, &json!(report.profile.moments))? {
         driver.warn(warning);
@@ -95,6 +96,13 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
         finish.broken = predict::section(driver, &job, section, model, &mut finish.result).await?;
     }
     Ok(finish)
+}
+
+/// What a result says of tables, split and feature steps. Reports are sent around, so it says no paths.
+fn recipe(job: &Job) -> Value {
+    let tables: Vec<&String> = job.tables.iter().filter(|table| table.sql.is_none()).map(|table| &table.name).collect();
+    let steps: Vec<Value> = job.features.iter().map(|step| json!({"name": step.name, "arguments": step.args})).collect();
+    json!({"tables": tables, "target": job.columns.target, "split": split::in_words(job), "steps": steps})
 }
 
 /// The model that the job has just made, as its result names it.
@@ -184,6 +192,10 @@ impl Report {
         });
         if let Some(metrics) = self.metrics.as_ref().filter(|metrics| !metrics.classes.is_empty()) {
             result["classes"] = json!(metrics.classes);
+        }
+        if let Some(metrics) =
+            self.metrics.as_ref().filter(|metrics| !metrics.classes.is_empty() || !metrics.confusion.is_empty())
+        {
             result["confusion"] = json!(metrics.confusion);
         }
         if let Some(metrics) = self.metrics.as_ref().filter(|metrics| !metrics.curves.is_empty()) {

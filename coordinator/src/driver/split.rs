@@ -73,6 +73,19 @@ fn shares(test: f64, validation: f64, folds: Option<u32>) -> Vec<f64> {
     [test, measured].into_iter().chain(fold).collect()
 }
 
+/// The settled split of a job, for people.
+pub fn in_words(job: &Job) -> String {
+    let kind = match (&job.split, job.columns.query.as_ref().or(job.columns.group.as_ref())) {
+        (None, _) => "none: every row trains".to_owned(),
+        (Some(Split::Time(split)), _) => format!("by time: {}", told(split)),
+        (Some(Split::Column { column, .. }), _) => format!("as the column {column} says"),
+        (Some(Split::Random { strata: Some(_), .. }), _) => "at random, the same share of every class".to_owned(),
+        (Some(Split::Random { .. }), Some(group)) => format!("at random, rows of one {group} together"),
+        (Some(Split::Random { .. }), None) => "at random".to_owned(),
+    };
+    kind + &job.folds().map(|folds| format!("; {folds} folds")).unwrap_or_default()
+}
+
 /// Where segments begin, for people.
 fn told(split: &TimeSplit) -> String {
     let Some(bounds) = split.bounds else { return String::new() };

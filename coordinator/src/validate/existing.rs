@@ -89,11 +89,9 @@ fn of_model(job: &Job, reference: &str, error: JobError) -> JobError {
     };
     match own {
         true => error,
-        false => JobError {
-            message: format!("{} of {reference}: {}", error.path, error.message),
-            path: "model".to_owned(),
-            hint: error.hint,
-        },
+        false => {
+            JobError { message: format!("{} of {reference}: {}", error.path, error.message), path: "model".to_owned(), ..error }
+        }
     }
 }
 

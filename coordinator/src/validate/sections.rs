@@ -7,6 +7,7 @@ use sheaf_dataflow::pipeline::ColumnUse;
 use sheaf_dataflow::plan::{Planned, plan};
 use sheaf_dataflow::reading;
 use sheaf_dataflow::stores::Stores;
+use sheaf_job::features::frame::meant;
 use sheaf_job::{Job, JobError, PredictSection};
 use sheaf_records::fault::Fault;
 use sheaf_records::order::{ModelId, in_section, of_section, writer};
@@ -76,17 +77,14 @@ pub async fn plan_rows(stores: &Stores, job: &Job, section: &PredictSection, now
 /// Errors for columns that the rows lack: those that the model reads, the key, and those to keep.
 fn has_columns(planned: &Planned, read: &[&str], job: &Job, section: &PredictSection) -> Result<(), Vec<JobError>> {
     let names: Vec<&str> = planned.dataset.columns.iter().map(|c| c.name.as_str()).collect();
-    let missing = |name: &str| !names.contains(&name);
-    let hint = format!("the rows have: {}", names.join(", "));
     let at = if section.from.is_some() { "predict.from" } else { "predict" };
-    let read = read.iter().filter(|name| missing(name)).map(|name| (at, format!("the model reads column `{name}`")));
-    let key = job.columns.key.iter().filter(|name| missing(name)).map(|name| (at, format!("the key has column `{name}`")));
-    let keep =
-        section.keep.iter().filter(|name| missing(name)).map(|name| ("predict.keep", format!("column `{name}` is to be kept")));
-    let errors: Vec<JobError> = read
-        .chain(key)
-        .chain(keep)
-        .map(|(path, what)| JobError::at(path, format!("{what}, which the rows to be scored do not have")).hint(&hint))
-        .collect();
+    let read = read.iter().map(|name| (at, *name, format!("the model reads column `{name}`")));
+    let key = job.columns.key.iter().map(|name| (at, name.as_str(), format!("the key has column `{name}`")));
+    let keep = section.keep.iter().map(|name| ("predict.keep", name.as_str(), format!("column `{name}` is to be kept")));
+    let mut errors = Vec::new();
+    for (path, name, what) in read.chain(key).chain(keep).filter(|(_, name, _)| !names.contains(name)) {
+        let error = JobError::at(path, format!("{what}, which the rows to be scored do not have"));
+        errors.push(error.hint(meant(name, names.iter().copied(), "the rows have")));
+    }
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }

@@ -3,6 +3,7 @@
 
 mod engine;
 mod log;
+mod parts;
 mod rows;
 pub mod write;
 

@@ -16,6 +16,7 @@ use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
 use serde_json::json;
 use url::Url;
 
+use super::parts::{self, Values};
 use super::{engine::Reading, failed, opened};
 use crate::error::DataError;
 use crate::pin::PinnedFile;
@@ -72,17 +73,45 @@ pub async fn check(stores: &Stores, folder: &str, rows: SchemaRef) -> Result<(),
 
 /// Takes files into a table in one version. A run does it once, however often it is asked to.
 pub async fn add(stores: &Stores, folder: &str, addition: Addition, files: Vec<Added>) -> Result<(), DataError> {
-    let mut lines = String::new();
+    let folder = folder.trim_end_matches('/');
+    let by = match is_table(stores, folder).await? {
+        true => blocking(stores, folder, |reading, table| Ok(partitioned_by(&snapshot(&reading, &table)?))).await?,
+        false => Vec::new(),
+    };
+    if by.is_empty() {
+        let whole = files.into_iter().map(|file| (file, Values::new())).collect();
+        return take_in(stores, folder, addition, whole).await;
+    }
+    if rows_of(stores, folder, &addition.run).await?.is_none() {
+        let mut cut = Vec::new();
+        for file in &files {
+            cut.extend(parts::cut(stores, folder, file, by.clone()).await?);
+        }
+        take_in(stores, folder, addition, cut).await?;
+    }
     for file in &files {
-        let location = format!("{}/{}", folder.trim_end_matches('/'), file.path);
+        // The version is written; a file that stays is no part of it, and Delta's own cleaning removes it.
+        let _ = stores.delete(&format!("{folder}/{}", file.path)).await;
+    }
+    Ok(())
+}
+
+fn partitioned_by(snapshot: &SnapshotRef) -> Vec<String> {
+    snapshot.table_configuration().metadata().partition_columns().to_vec()
+}
+
+async fn take_in(stores: &Stores, folder: &str, addition: Addition, files: Vec<(Added, Values)>) -> Result<(), DataError> {
+    let mut lines = String::new();
+    for (file, values) in &files {
+        let location = format!("{folder}/{}", file.path);
         let pinned = PinnedFile::pin(stores, &location, file.path.clone()).await?;
         let line = json!({
-            "path": file.path, "partitionValues": {}, "size": pinned.size, "modificationTime": pinned.modified_ns / 1_000_000,
-            "stats": {"numRecords": file.rows},
+            "path": file.path, "partitionValues": values, "size": pinned.size,
+            "modificationTime": pinned.modified_ns / 1_000_000, "stats": {"numRecords": file.rows},
         });
         lines.push_str(&format!("{line}\n"));
     }
-    let (is_there, rows) = (is_table(stores, folder).await?, files.iter().map(|file| file.rows).sum());
+    let (is_there, rows) = (is_table(stores, folder).await?, files.iter().map(|(file, _)| file.rows).sum());
     blocking(stores, folder, move |reading, table| {
         if !is_there && create(&reading, &table, &addition, rows, &lines)? {
             return Ok(());
@@ -117,9 +146,13 @@ fn application(run: &str) -> String {
 
 /// Why rows cannot become part of a table.
 fn misfit(snapshot: &SnapshotRef, rows: &Schema) -> KernelResult<Option<String>> {
-    let by = snapshot.table_configuration().metadata().partition_columns().join(", ");
-    if !by.is_empty() {
-        return Ok(Some(format!("this Delta table is partitioned by {by}, and is not written yet; name a folder of its own")));
+    for name in partitioned_by(snapshot) {
+        let why = match rows.field_with_name(&name) {
+            Ok(field) if parts::can_partition(field.data_type()) => continue,
+            Ok(_) => "which is no text, whole number, date or truth value; name a folder of its own",
+            Err(_) => "and the new rows have no such column; name it in `keep`, or make it in `prepare`",
+        };
+        return Ok(Some(format!("this Delta table is partitioned by `{name}`, {why}")));
     }
     let (table, rows) = (snapshot.schema(), StructType::try_from_arrow(rows)?);
     if let Some(field) = table.fields().find(|field| rows.field(field.name()).is_none() && !field.is_nullable()) {

@@ -207,7 +207,11 @@ fn planning(path: &str, sql: &str, error: &DataFusionError, columns: &[(String, 
         && let datafusion::common::SchemaError::FieldNotFound { field, .. } = schema.as_ref()
     {
         let out = JobError::at(path, format!("column `{}` not found in `{sql}`", field.name));
-        return out.hint(meant(&field.name, names, "columns here:"));
+        return out.of_kind(sheaf_job::ErrorKind::UnknownColumn(field.name.clone())).hint(meant(
+            &field.name,
+            names,
+            "columns here:",
+        ));
     }
     let text = error.strip_backtrace();
     let text = text.lines().next().unwrap_or_default();

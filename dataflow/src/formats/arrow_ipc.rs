@@ -6,7 +6,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
 use arrow::ipc::reader::StreamReader;
 
-use super::{FileFormat, Input, Rows};
+use super::{Input, RowFormat, Rows};
 
 /// Begins files. Zeros follow, as many as the writer likes to align by.
 const MARK: &[u8] = b"ARROW1\0\0";
@@ -22,7 +22,7 @@ fn eight(file: &mut Input) -> Result<Vec<u8>, String> {
 
 pub(super) struct ArrowIpc;
 
-impl FileFormat for ArrowIpc {
+impl RowFormat for ArrowIpc {
     fn rows(&self, mut file: Input, _: Option<&Schema>) -> Result<Rows, String> {
         let mut head = eight(&mut file)?;
         if head.starts_with(FEATHER_1) {

@@ -7,13 +7,13 @@ use arrow::compute::interleave;
 use arrow::datatypes::{DataType, Schema};
 use arrow_avro::reader::ReaderBuilder;
 
-use super::{BATCH_ROWS, FileFormat, Input, Rows};
+use super::{BATCH_ROWS, Input, RowFormat, Rows};
 use crate::rowwise::cast_strict;
 use crate::{table, types};
 
 pub(super) struct Avro;
 
-impl FileFormat for Avro {
+impl RowFormat for Avro {
     fn rows(&self, file: Input, _: Option<&Schema>) -> Result<Rows, String> {
         let failed = |error| format!("not readable as Avro: {error}");
         let reader = ReaderBuilder::new().with_batch_size(BATCH_ROWS).build(file).map_err(failed)?;

@@ -14,7 +14,7 @@ use arrow::datatypes::Schema;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::{BATCH_ROWS, FileFormat, Input, Rows, found};
+use super::{BATCH_ROWS, Input, RowFormat, Rows, found};
 
 /// Bytes that are asked for at once.
 const PIECE: usize = 1 << 20;
@@ -25,7 +25,7 @@ const MOST_COLUMNS: usize = 100_000;
 
 pub(super) struct Json;
 
-impl FileFormat for Json {
+impl RowFormat for Json {
     fn is_text(&self) -> bool {
         true
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Float64Array, RecordBatch, StringBuilder};
 use arrow::datatypes::{DataType, Field, Schema};
 
-use super::{BATCH_ROWS, FileFormat, Input, Rows, found};
+use super::{BATCH_ROWS, Input, RowFormat, Rows, found};
 
 /// The largest index of a feature: each is a column.
 const MOST_FEATURES: usize = 16_384;
@@ -16,7 +16,7 @@ const QUERY: &str = "qid";
 
 pub(super) struct Libsvm;
 
-impl FileFormat for Libsvm {
+impl RowFormat for Libsvm {
     fn is_text(&self) -> bool {
         true
     }

@@ -1,11 +1,13 @@
-//! Formats whose files are read from the beginning to the end, one row after the other. Each is a file here and a line in
-//! [`by_rows`]: it turns bytes into rows, and everything else is the same for all of them. Parquet and delimited text are read in
-//! parts, and have rooms of their own.
+//! Formats of tables. Each is a file here and a line in [`of`]: a [`FileFormat`], or, where files are read from the beginning to the
+//! end, a [`RowFormat`] that only turns bytes into rows. Finding files, pins and partitions are the same for all ([`crate::table`]).
 
 mod arrow_ipc;
 mod avro;
+mod by_rows;
+mod delimited;
 mod json;
 mod libsvm;
+mod parquet;
 mod survey;
 
 use std::collections::HashMap;
@@ -14,18 +16,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use async_trait::async_trait;
 use bytes::Bytes;
+use datafusion::catalog::Session;
+use datafusion::logical_expr::Expr;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use sheaf_job::{CsvOptions, Format};
+use sheaf_job::{CsvOptions, Format, JobError, Table};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
+use crate::dataset::{QueryTable, Source, Surveyed};
 use crate::error::DataError;
+use crate::pin::PinnedFile;
 use crate::rowwise::cast_strict;
-use crate::text;
-pub(crate) use survey::survey;
+use crate::scan::{Facts, Pinned, Scanned};
+use crate::stores::Stores;
+use crate::table::OpenTable;
+use crate::text::{self, Wanted};
+use crate::types;
+use by_rows::ByRows;
 
 /// A file from its beginning on, unpacked.
 type Input = Box<dyn BufRead + Send>;
@@ -33,8 +44,55 @@ type Input = Box<dyn BufRead + Send>;
 /// Rows of a file in their order, or what is wrong with it.
 type Rows = Box<dyn Iterator<Item = Result<RecordBatch, String>>>;
 
+/// What reads the files of a format.
+pub(crate) fn of(format: Format) -> &'static dyn FileFormat {
+    match format {
+        // The log of a Delta table says which Parquet files count.
+        Format::Parquet | Format::Delta => &self::parquet::Parquet,
+        Format::Csv => &delimited::Delimited,
+        Format::Json => &ByRows(Format::Json, &json::Json),
+        Format::Arrow => &ByRows(Format::Arrow, &arrow_ipc::ArrowIpc),
+        Format::Avro => &ByRows(Format::Avro, &avro::Avro),
+        Format::Libsvm => &ByRows(Format::Libsvm, &libsvm::Libsvm),
+    }
+}
+
 /// A file format.
+#[async_trait]
 pub(crate) trait FileFormat: Sync {
+    /// Columns, load units and facts of files, without what stands in their paths; `at` names the table in messages.
+    async fn open(&self, stores: &Stores, files: Vec<PinnedFile>, table: &Table, at: &str) -> Result<OpenTable, DataError>;
+
+    /// The same of a table that was pinned before, and whose document tells of no pass over its files.
+    async fn reopen(&self, stores: &Stores, table: &QueryTable, at: &str) -> Result<OpenTable, DataError> {
+        let like = Table::default();
+        self.open(stores, table.files.clone(), &like, at).await
+    }
+
+    /// How a table is read whose document tells of such a pass. Nothing is opened.
+    fn known(&self, table: &QueryTable, surveyed: Surveyed) -> (Source, Facts);
+
+    /// Batches of some columns, as a plan of the query engine.
+    fn scan(&self, table: &Pinned, state: &dyn Session, columns: Vec<usize>, filters: &[Expr], limit: Option<usize>) -> Scanned;
+
+    /// Whether a scan can skip rows by its filters.
+    fn skips_rows(&self) -> bool {
+        false
+    }
+
+    /// Whether opening tells of values that are others than those of their folders.
+    fn compares_with_folders(&self) -> bool {
+        false
+    }
+
+    /// What decodes a whole file, where the query engine has no source of its own.
+    fn by_rows(&self) -> Option<&'static dyn RowFormat> {
+        None
+    }
+}
+
+/// A format whose files are read one row after the other.
+pub(crate) trait RowFormat: Sync {
     /// Whether files are letters, which may be packed or have another encoding.
     fn is_text(&self) -> bool {
         false
@@ -48,15 +106,24 @@ pub(crate) trait FileFormat: Sync {
     fn rows(&self, file: Input, wanted: Option<&Schema>) -> Result<Rows, String>;
 }
 
-/// The formats that are read by rows.
-pub(crate) fn by_rows(format: Format) -> Option<&'static dyn FileFormat> {
-    match format {
-        Format::Parquet | Format::Csv | Format::Delta => None,
-        Format::Json => Some(&json::Json),
-        Format::Arrow => Some(&arrow_ipc::ArrowIpc),
-        Format::Avro => Some(&avro::Avro),
-        Format::Libsvm => Some(&libsvm::Libsvm),
+/// Spark leaves files without a byte where a part has no rows.
+fn with_bytes(mut files: Vec<PinnedFile>) -> Vec<PinnedFile> {
+    if files.iter().any(|file| file.size > 0) {
+        files.retain(|file| file.size > 0);
     }
+    files
+}
+
+/// What the job and a model's record say of a table's columns.
+pub(crate) fn wanted(table: &Table, at: &str) -> Result<Wanted, JobError> {
+    let mut declared = Vec::new();
+    for (name, kind) in &table.schema {
+        let unknown = || JobError::at(format!("{at}.schema.{name}"), format!("unknown type `{kind}`"));
+        let data_type = types::parse(kind).ok_or_else(|| unknown().hint(format!("types: {}", types::DECLARABLE)))?;
+        declared.push((name.clone(), data_type));
+    }
+    let known = table.types.iter().filter_map(|(name, kind)| Some((name.clone(), types::parse(kind)?))).collect();
+    Ok(Wanted { declared, known })
 }
 
 /// Rows that are decoded at once.
@@ -80,7 +147,7 @@ fn options() -> CsvOptions {
 
 /// Rows of a file as columns of a table; `location` names it in errors.
 pub(crate) fn rows(
-    format: &'static dyn FileFormat,
+    format: &'static dyn RowFormat,
     location: String,
     bytes: BoxStream<'static, Result<Bytes, DataError>>,
     schema: SchemaRef,
@@ -92,7 +159,7 @@ pub(crate) fn rows(
 
 /// Rows of a file as the format has them. They are decoded on a thread for work that blocks.
 fn raw(
-    format: &'static dyn FileFormat,
+    format: &'static dyn RowFormat,
     location: String,
     bytes: BoxStream<'static, Result<Bytes, DataError>>,
     wanted: Option<SchemaRef>,

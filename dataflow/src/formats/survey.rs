@@ -4,7 +4,7 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::DataType;
 use futures::TryStreamExt;
 
-use super::{FOUND, FileFormat, options, raw};
+use super::{FOUND, RowFormat, options, raw};
 use crate::error::DataError;
 use crate::pin::PinnedFile;
 use crate::stores::Stores;
@@ -44,7 +44,7 @@ enum Values {
 
 /// Reads all files once.
 pub(crate) async fn survey(
-    format: &'static dyn FileFormat,
+    format: &'static dyn RowFormat,
     stores: &Stores,
     mut files: Vec<PinnedFile>,
     wanted: &Wanted,

@@ -11,6 +11,7 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, ReversedUDAF, Signature, Volatility};
 use sheaf_learn::association;
+use sheaf_learn::distributions::normal_below;
 use sheaf_learn::statistics::relations::Tested;
 
 use crate::rowwise::cast_strict;
@@ -25,6 +26,9 @@ enum Measure {
     Information,
     Anova,
     KolmogorovSmirnov,
+    Fit,
+    Normal,
+    Uniform,
 }
 
 /// A measure, or its p-value.
@@ -39,7 +43,7 @@ const fn test(name: &'static str, measure: Measure, p: bool) -> Test {
     Test { name, measure, p }
 }
 
-const TESTS: [Test; 12] = [
+const TESTS: [Test; 19] = [
     test("corr_p", Measure::Pearson, true),
     test("spearman", Measure::Spearman, false),
     test("spearman_p", Measure::Spearman, true),
@@ -48,10 +52,17 @@ const TESTS: [Test; 12] = [
     test("chi_squared", Measure::ChiSquared, false),
     test("chi_squared_p", Measure::ChiSquared, true),
     test("mutual_information", Measure::Information, false),
+    test("mutual_information_p", Measure::Information, true),
     test("anova", Measure::Anova, false),
     test("anova_p", Measure::Anova, true),
     test("ks", Measure::KolmogorovSmirnov, false),
     test("ks_p", Measure::KolmogorovSmirnov, true),
+    test("chi_squared_fit", Measure::Fit, false),
+    test("chi_squared_fit_p", Measure::Fit, true),
+    test("ks_normal", Measure::Normal, false),
+    test("ks_normal_p", Measure::Normal, true),
+    test("ks_uniform", Measure::Uniform, false),
+    test("ks_uniform_p", Measure::Uniform, true),
 ];
 
 /// Names of all tests.
@@ -65,10 +76,17 @@ pub(crate) fn all() -> impl Iterator<Item = Arc<AggregateUDF>> {
 }
 
 impl Test {
+    /// How many arguments it takes, and that in words. A single one stands for both.
+    fn takes(self) -> (usize, &'static str) {
+        if matches!(self.measure, Measure::Normal | Measure::Uniform) { (1, "one column") } else { (2, "two columns") }
+    }
+
     /// What the two arguments are read as.
     fn types(self) -> [DataType; 2] {
         match self.measure {
-            Measure::Pearson | Measure::Spearman | Measure::Kendall => [DataType::Float64, DataType::Float64],
+            Measure::Pearson | Measure::Spearman | Measure::Kendall | Measure::Fit | Measure::Normal | Measure::Uniform => {
+                [DataType::Float64, DataType::Float64]
+            }
             Measure::ChiSquared | Measure::Information => [DataType::Utf8, DataType::Utf8],
             Measure::Anova | Measure::KolmogorovSmirnov => [DataType::Utf8, DataType::Float64],
         }
@@ -96,15 +114,16 @@ impl AggregateUDFImpl for Test {
 
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
         let wanted = self.types();
-        if given.len() != 2 {
-            return plan_err!("{} takes two columns, and is given {}", self.name, given.len());
+        let (count, columns) = self.takes();
+        if given.len() != count {
+            return plan_err!("{} takes {}, and is given {}", self.name, columns, given.len());
         }
         for (given, wanted) in given.iter().zip(&wanted) {
             if *wanted == DataType::Float64 && !(given.is_numeric() || given.is_null() || *given == DataType::Boolean) {
                 return plan_err!("{} takes numbers here, and is given {given}", self.name);
             }
         }
-        Ok(wanted.to_vec())
+        Ok(wanted[..count].to_vec())
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
@@ -179,12 +198,12 @@ impl Gathered {
             Measure::Spearman => association::spearman(&numbers()),
             Measure::Kendall => association::kendall(&numbers()),
             Measure::ChiSquared => association::table(&self.pairs(text, text)).test(),
-            Measure::Information => {
-                let score = association::table(&self.pairs(text, text)).information().unwrap_or(f64::NAN);
-                Tested { score, p: f64::NAN }
-            }
+            Measure::Information => association::information(&self.pairs(text, text)),
             Measure::Anova => association::anova(&groups()),
             Measure::KolmogorovSmirnov => association::kolmogorov_smirnov(&groups()),
+            Measure::Fit => association::chi_squared_fit(&numbers()),
+            Measure::Normal => association::kolmogorov_smirnov_fit(numbers().iter().map(|(z, _)| normal_below(*z)).collect()),
+            Measure::Uniform => association::kolmogorov_smirnov_fit(numbers().iter().map(|(u, _)| u.clamp(0.0, 1.0)).collect()),
         }
     }
 }
@@ -192,8 +211,9 @@ impl Gathered {
 impl Accumulator for Gathered {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         match values {
+            [only] => self.add(&[Arc::clone(only), Arc::clone(only)]),
             [_, _] => self.add(values),
-            _ => exec_err!("{} takes two columns", self.test.name),
+            _ => exec_err!("{} takes {}", self.test.name, self.test.takes().1),
         }
     }
 

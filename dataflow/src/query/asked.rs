@@ -15,7 +15,7 @@ use crate::reading::{self, BY_FIRST_RULES};
 use crate::scan::{self, pinned};
 use crate::sql::{self, Query, TableShape, ViewText};
 use crate::stores::Stores;
-use crate::table::{self, OpenTable};
+use crate::table::{self, OpenTable, Question};
 
 /// A planned question.
 pub struct Asked {
@@ -48,10 +48,10 @@ impl Asked {
     ) -> Result<Self, DataError> {
         let (named, rest): (Vec<&Table>, _) =
             tables.iter().filter(|table| table.sql.is_none()).partition(|table| is_named(&table.name, request));
-        let mut open = Vec::with_capacity(named.len());
-        for table in named {
-            open.push((table.name.clone(), table::open(stores, table).await?));
-        }
+        let views: Vec<_> = tables.iter().filter_map(view).collect();
+        let question =
+            Question { sql: &request.sql, views: &views, params: &request.params, now_ns: request.now_ns, whole: Vec::new() };
+        let open = table::open_for(stores, &named, &question).await?;
         for table in &rest {
             table::is_allowed(stores, table).await?;
         }
@@ -66,7 +66,6 @@ impl Asked {
             schema: Arc::new(Schema::empty()),
             provider: None,
         }));
-        let views: Vec<_> = tables.iter().filter_map(view).collect();
         let query = sql::plan_question(session, &shapes, &views, &request.sql, &request.params, request.now_ns, path).await?;
         let logical = session.state().optimize(&limited(&query, request.stop_after)?).map_err(|e| failure(&e))?;
         Ok(Self { tables: open, query, logical })

@@ -24,13 +24,13 @@ use sheaf_job::Format;
 
 use super::pinned;
 use crate::error::DataError;
-use crate::formats::{self, FileFormat};
+use crate::formats::{self, RowFormat};
 
 /// Files of one format.
 #[derive(Clone)]
 pub(super) struct RowSource {
     format: Format,
-    reader: &'static dyn FileFormat,
+    reader: &'static dyn RowFormat,
     table: TableSchema,
     projection: SplitProjection,
     metrics: ExecutionPlanMetricsSet,
@@ -39,7 +39,7 @@ pub(super) struct RowSource {
 impl RowSource {
     /// Of a format that is read row by row.
     pub(super) fn try_new(format: Format, table: TableSchema) -> Result<Self> {
-        let reader = formats::by_rows(format);
+        let reader = formats::of(format).by_rows();
         let reader = reader.ok_or_else(|| DataFusionError::Internal(format!("{} is not read by rows", format.title())))?;
         let projection = SplitProjection::unprojected(&table);
         Ok(Self { format, reader, table, projection, metrics: ExecutionPlanMetricsSet::new() })
@@ -97,7 +97,7 @@ impl FileSource for RowSource {
 }
 
 struct Opener {
-    reader: &'static dyn FileFormat,
+    reader: &'static dyn RowFormat,
     url: ObjectStoreUrl,
     store: Arc<dyn ObjectStore>,
     /// Columns that are asked for.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use datafusion::common::{DataFusionError, SchemaError, TableReference};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-use sheaf_job::JobError;
+use sheaf_job::{ErrorKind, JobError};
 use sheaf_learn::suggest::nearest;
 
 use super::catalog::Scope;
@@ -22,7 +22,9 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &Scope, sql: &str, 
     {
         let columns: Vec<_> = scope.columns.iter().flat_map(|(_, s)| s.fields().iter().map(|f| f.name().as_str())).collect();
         let at = within(path, sql, field.relation.as_ref().map(TableReference::table), field.name());
-        return JobError::at(at, format!("column `{}` not found", field.flat_name())).hint(column_hint(field.name(), &columns));
+        return JobError::at(at, format!("column `{}` not found", field.flat_name()))
+            .of_kind(ErrorKind::UnknownColumn(field.name.clone()))
+            .hint(column_hint(field.name(), &columns));
     }
     if let Some(rest) = text.strip_prefix("table '") {
         let name = rest.split('\'').next().unwrap_or(rest).trim_start_matches("datafusion.public.");

@@ -8,6 +8,7 @@ mod division;
 mod elsewhere;
 mod limits;
 mod local;
+pub(crate) mod mentions;
 mod message;
 mod nulls;
 mod reached;

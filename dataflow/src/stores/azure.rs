@@ -85,3 +85,37 @@ fn open(container: &str, access: &Access, environment: Environment<'_>) -> Opene
     };
     Ok(Arc::new(builder.build().map_err(|e| e.to_string())?))
 }
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// The store as it names itself. It is only built: no request is made.
+    fn opened(settings: Value) -> Result<String, String> {
+        let environment = |name: &str| (name == "AZURE_STORAGE_ACCOUNT").then(|| "theirs".to_owned());
+        let access: Access = serde_json::from_value(settings).unwrap();
+        open("box", &access, &environment).map(|store| store.to_string())
+    }
+
+    #[test]
+    fn settings_say_the_account_and_one_way_in() {
+        for (settings, account) in [
+            (json!({"account": "mine"}), "mine"),
+            (json!({"account": "mine", "access_key": "a2V5"}), "mine"),
+            (json!({"account": "mine", "sas_token": "?sv=1&sig=x"}), "mine"),
+            (json!({"credentials": "environment"}), "theirs"),
+        ] {
+            assert!(opened(settings).unwrap().contains(account));
+        }
+        for (settings, said) in [
+            (json!({}), "say the storage account"),
+            (json!({"acount": "mine"}), "unknown field `acount`"),
+            (json!({"account": "mine", "access_key": "a2V5", "sas_token": "sig=x"}), "keep one"),
+        ] {
+            assert!(opened(settings).unwrap_err().contains(said), "{said}");
+        }
+    }
+}

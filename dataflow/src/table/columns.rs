@@ -11,16 +11,16 @@ const NOTHING: &str = "null";
 
 /// The columns of all files together.
 #[derive(Debug, Default)]
-pub(super) struct Merged {
-    pub(super) columns: Vec<ColumnSpec>,
+pub(crate) struct Merged {
+    pub(crate) columns: Vec<ColumnSpec>,
     /// Whether some file has others, or in another order or type.
-    pub(super) is_uneven: bool,
+    pub(crate) is_uneven: bool,
     /// What deserves attention.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Merges the columns of files, the first file's first.
-pub(super) fn merged(files: &[(&PinnedFile, Vec<ColumnSpec>)]) -> Result<Merged, DataError> {
+pub(crate) fn merged(files: &[(&PinnedFile, Vec<ColumnSpec>)]) -> Result<Merged, DataError> {
     let Some(((first, columns), rest)) = files.split_first() else { return Ok(Merged::default()) };
     let mut columns = columns.clone();
     for (file, found) in rest {

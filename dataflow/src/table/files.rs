@@ -71,8 +71,9 @@ pub(super) async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Lis
         let format = format_of(&[&name], table, at)?;
         return Ok(Listed { format, files: vec![(root.clone(), name)], root, left_out: None });
     }
+    let lake = lake(stores, &listed, &root).await;
     if matcher.is_none()
-        && let Some(lake) = lake(stores, &listed, &root).await
+        && let Some(lake) = lake
     {
         let Lake::Delta = lake else {
             let error = JobError::at(at, format!("{} is a table of {lake:?}, which is not supported yet", table.path));
@@ -107,13 +108,13 @@ pub(super) async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Lis
     }
     let names: Vec<_> = files.iter().map(|(_, path)| path.as_str()).collect();
     let format = format_of(&names, table, at)?;
-    let others: Vec<&str> = others.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path)).collect();
-    let left_out = (matcher.is_none() && !others.is_empty()).then(|| left_out(&others));
+    let others: Vec<&str> = others.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules)).collect();
+    let left_out = (matcher.is_none() && !others.is_empty()).then(|| left_out(&others)).or_else(|| lake.map(past_log));
     Ok(Listed { format, root, files, left_out })
 }
 
 /// Tables whose folders also hold files that do not count any more.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 enum Lake {
     Delta,
     Iceberg,
@@ -137,9 +138,21 @@ async fn lake(stores: &Stores, files: &[String], root: &str) -> Option<Lake> {
     }
 }
 
-/// Names that tools give to what is no data.
-fn is_hidden(path: &str) -> bool {
-    path.split('/').any(|segment| segment.starts_with(['.', '_']))
+/// What is said of a glob in the folder of a lake.
+fn past_log(lake: Lake) -> String {
+    let remedy = match lake {
+        Lake::Delta => "name the folder itself",
+        Lake::Iceberg | Lake::Hudi => "write its rows out as plain Parquet files",
+    };
+    format!("the glob reads files of a table of {lake:?} without its log, so deleted and replaced rows count, too; {remedy}")
+}
+
+/// Names that tools give to what is no data. A folder `_name=value` is a partition, as Spark has it.
+fn is_hidden(path: &str, rules: Rules) -> bool {
+    path.rsplit('/').enumerate().any(|(above, name)| {
+        let is_partition = above > 0 && name.contains('=') && rules.finds_out();
+        name.starts_with('.') || (name.starts_with('_') && !is_partition)
+    })
 }
 
 /// Files that are named in a message.
@@ -164,7 +177,7 @@ fn wanted(path: &str, matcher: Option<&glob::Pattern>, format: Option<Format>, r
         // Hive and others name the parts of a table without an ending.
         (None, None) => format.is_some() && rules.finds_out() && !file_name(path).contains('.'),
     };
-    asked && !is_hidden(path)
+    asked && !is_hidden(path, rules)
 }
 
 /// Text that tells of the files beside it.

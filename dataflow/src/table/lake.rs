@@ -5,19 +5,35 @@ use std::collections::BTreeMap;
 use sheaf_job::Table;
 
 use super::partitions::Partitions;
-use super::{OpenTable, open_parquet, pin};
+use super::pruning::{Sieve, only};
+use super::{OpenTable, pin};
 use crate::dataset::Source;
 use crate::delta::{self, Rewritten};
 use crate::error::DataError;
+use crate::formats;
 use crate::scan::Facts;
 use crate::stores::Stores;
 use crate::text::Packing;
 use crate::types::ColumnSpec;
 use sheaf_job::Format;
 
-/// Opens the last version of the table in a folder.
-pub(super) async fn open(stores: &Stores, folder: &str, table: &Table, at: &str) -> Result<OpenTable, DataError> {
-    let log = delta::log(stores, folder).await?;
+/// Opens the last version of the table in a folder; beside it, how many files a sieve left out.
+pub(super) async fn open(
+    stores: &Stores,
+    folder: &str,
+    table: &Table,
+    sieve: Option<&Sieve<'_>>,
+    at: &str,
+) -> Result<(OpenTable, usize), DataError> {
+    let mut log = delta::log(stores, folder).await?;
+    let all = log.files.len();
+    if let Some(sieve) = sieve {
+        let partitions = stated(&log.partitions, &log.files);
+        if let Some(passed) = sieve.passed(stores, &partitions).await {
+            log.files = only(log.files, &passed);
+        }
+    }
+    let left_out = all - log.files.len();
     let place = |file: &delta::File| {
         let location = delta::location(&file.url)?;
         let below = location.strip_prefix(folder.trim_end_matches('/')).unwrap_or(&location);
@@ -25,14 +41,14 @@ pub(super) async fn open(stores: &Stores, folder: &str, table: &Table, at: &str)
     };
     let files = pin(stores, log.files.iter().map(place).collect::<Result<_, DataError>>()?).await?;
     // Footers say how many rows there are, and which of them count is known from the log.
-    let plain = open_parquet(stores, files, table, at).await?;
+    let plain = formats::of(Format::Delta).open(stores, files, table, at).await?;
     let deleted: u64 = log.files.iter().filter_map(|file| file.deleted.as_ref()).map(|(_, rows)| rows).sum();
     let names: BTreeMap<String, String> =
         log.columns.iter().filter(|c| c.stored != c.spec.name).map(|c| (c.stored.clone(), c.spec.name.clone())).collect();
     let columns: Vec<ColumnSpec> = log.columns.into_iter().map(|column| column.spec).collect();
     let format = Format::Delta;
     if deleted == 0 && log.partitions.is_empty() && !plain.is_uneven && plain.columns == columns {
-        return Ok(OpenTable { format, ..plain });
+        return Ok((OpenTable { format, ..plain }, left_out));
     }
     let rows = plain.units.iter().map(|unit| unit.rows).sum::<u64>().saturating_sub(deleted);
     let (mut source, mut files) = (plain.source.clone(), plain.files.clone());
@@ -43,11 +59,7 @@ pub(super) async fn open(stores: &Stores, folder: &str, table: &Table, at: &str)
             file.packing = Some(Packing { rewritten: Some(Rewritten::of(&log.url, &names, vector)), ..Packing::default() });
         }
     }
-    let value = |column: &delta::Column| {
-        let texts = log.files.iter().map(|file| file.values.get(&column.stored).cloned().flatten());
-        (column.spec.clone(), texts.collect::<Vec<_>>())
-    };
-    let partitions = Partitions::stated(log.partitions.iter().map(value).collect());
+    let partitions = stated(&log.partitions, &log.files);
     let mut open = OpenTable {
         format,
         source,
@@ -61,5 +73,14 @@ pub(super) async fn open(stores: &Stores, folder: &str, table: &Table, at: &str)
     };
     open.columns.extend(open.partitions.columns.iter().cloned());
     open.warnings.clear();
-    Ok(open)
+    Ok((open, left_out))
+}
+
+/// What the log says of each file.
+fn stated(columns: &[delta::Column], files: &[delta::File]) -> Partitions {
+    let value = |column: &delta::Column| {
+        let texts = files.iter().map(|file| file.values.get(&column.stored).cloned().flatten());
+        (column.spec.clone(), texts.collect::<Vec<_>>())
+    };
+    Partitions::stated(columns.iter().map(value).collect())
 }

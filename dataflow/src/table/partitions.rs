@@ -1,12 +1,15 @@
 //! Columns that stand in paths: `region=north/year=2026/part-0.parquet`, as Hive, Spark and pandas leave them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::ScalarValue;
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema};
+use datafusion::common::{DataFusionError, ScalarValue};
 use percent_encoding::percent_decode_str;
+use sheaf_job::{JobError, Table};
 
-use crate::pin::PinnedFile;
+use crate::formats;
 use crate::types::{self, ColumnSpec};
 
 /// What Hive writes for null.
@@ -22,26 +25,21 @@ pub(crate) struct Partitions {
 }
 
 impl Partitions {
-    /// What the paths below the table's root say, if they agree: a file that stands further up has null in the columns below it, as
-    /// pyarrow has it. Columns that files hold themselves are theirs.
-    pub(crate) fn of(files: &[PinnedFile], held: &[ColumnSpec]) -> Self {
-        let told: Vec<Vec<(&str, Option<String>)>> = files.iter().map(|file| folders(&file.path)).collect();
-        let Some(longest) = told.iter().max_by_key(|own| own.len()).filter(|own| !own.is_empty()) else { return Self::default() };
-        let names: Vec<&str> = longest.iter().map(|(name, _)| *name).collect();
-        if told.iter().any(|own| !names.iter().take(own.len()).eq(own.iter().map(|(name, _)| name))) {
-            return Self::default();
-        }
-        let mut out = Self { columns: Vec::new(), values: vec![Vec::new(); files.len()] };
-        for (at, name) in names.iter().enumerate() {
-            if held.iter().any(|column| column.name == *name) || names[..at].contains(name) {
-                continue;
-            }
-            let texts: Vec<Option<&str>> = told.iter().map(|own| own.get(at)?.1.as_deref()).collect();
-            let kind = kind(&texts);
-            out.columns.push(ColumnSpec { name: (*name).to_owned(), kind: types::name(&kind) });
-            out.values.iter_mut().zip(texts).for_each(|(values, text)| values.push(value(text, &kind)));
+    /// The values of some columns in paths below the table's root: null where a path has no such folder, as pyarrow has it.
+    pub(super) fn of<'p>(paths: impl Iterator<Item = &'p str>, columns: Vec<ColumnSpec>) -> Self {
+        let mut out = Self { columns, values: Vec::new() };
+        let fields = out.fields();
+        for own in paths.filter(|_| !fields.is_empty()).map(folders) {
+            out.values.push(fields.iter().map(|field| value(text_of(&own, field.name()), field.data_type())).collect());
         }
         out
+    }
+
+    /// The values, a row for each file.
+    pub(crate) fn batch(&self) -> Result<RecordBatch, DataFusionError> {
+        let column = |at: usize| ScalarValue::iter_to_array(self.values.iter().map(|values| values[at].clone()));
+        let columns = (0..self.columns.len()).map(column).collect::<Result<Vec<_>, _>>()?;
+        Ok(RecordBatch::try_new(Arc::new(Schema::new(self.fields())), columns)?)
     }
 
     /// Columns that are said beside the files, with a text for each file; null is absent.
@@ -80,6 +78,58 @@ impl Partitions {
     }
 }
 
+/// What deserves attention, by column.
+type Warnings = BTreeMap<String, String>;
+
+/// The columns of all paths, united by name. Each has the type that the job declares, else that of a model's training where all
+/// values can be read so, else that of its values.
+pub(super) fn columns(paths: &[&str], table: &Table, at: &str) -> Result<(Vec<ColumnSpec>, Warnings), JobError> {
+    let told: Vec<_> = paths.iter().copied().map(folders).collect();
+    let (mut columns, mut warnings) = (Vec::<ColumnSpec>::new(), Warnings::new());
+    for &(name, _) in told.iter().flatten() {
+        if columns.iter().any(|column| column.name == name) {
+            continue;
+        }
+        let texts: Vec<Option<&str>> = told.iter().map(|own| text_of(own, name)).collect();
+        let wanted = formats::wanted(table, at)?;
+        let said = |all: Vec<(String, DataType)>| all.into_iter().find(|(own, _)| own == name).map(|(_, to)| to);
+        let (declared, known) = (said(wanted.declared), said(wanted.known));
+        if let Some(to) = &declared
+            && let Some(text) = misfit(&texts, to)
+        {
+            let message = format!("the folder `{name}={text}` is not of the type {}", types::name(to));
+            return Err(JobError::at(format!("{at}.schema.{name}"), message).hint("declare utf8, or rename the folder"));
+        }
+        let to = declared.or_else(|| known.filter(|to| misfit(&texts, to).is_none())).unwrap_or_else(|| kind(&texts));
+        columns.push(ColumnSpec { name: name.to_owned(), kind: types::name(&to) });
+        let lacking = told.iter().filter(|own| own.iter().all(|(other, _)| *other != name)).count();
+        if lacking > 0 {
+            let warning = format!("{lacking} of {} files lie in no folder `{name}=…`: the column is null there", paths.len());
+            warnings.insert(name.to_owned(), warning);
+        }
+    }
+    Ok((columns, warnings))
+}
+
+/// A table as its files see it: they need not hold what is declared of paths, and read it so if they do.
+pub(super) fn of_files(table: &Table, in_paths: &[ColumnSpec]) -> Table {
+    let mut table = table.clone();
+    for column in in_paths {
+        table.types.extend(table.schema.remove_entry(&column.name));
+    }
+    table
+}
+
+/// The first text that is no value of a type.
+fn misfit<'t>(texts: &[Option<&'t str>], to: &DataType) -> Option<&'t str> {
+    texts.iter().flatten().copied().find(|text| ScalarValue::from(*text).cast_to(to).is_err())
+}
+
+/// The value of the outermost folder of a name.
+fn text_of<'f>(folders: &'f [(&str, Option<String>)], name: &str) -> Option<&'f str> {
+    folders.iter().find(|(own, _)| *own == name)?.1.as_deref()
+}
+
 /// Names and values of the folders above a file; null is absent.
 pub(crate) fn folders(path: &str) -> Vec<(&str, Option<String>)> {
     let folders = path.rsplit_once('/').map_or("", |(folders, _)| folders);
@@ -115,17 +165,9 @@ mod tests {
     use super::*;
 
     fn found(paths: &[&str], held: &[&str]) -> Partitions {
-        let file = |path: &&str| PinnedFile {
-            path: (*path).into(),
-            location: String::new(),
-            size: 0,
-            etag: None,
-            modified_ns: 0,
-            packing: None,
-        };
-        let files: Vec<PinnedFile> = paths.iter().map(file).collect();
-        let held: Vec<ColumnSpec> = held.iter().map(|name| ColumnSpec { name: (*name).into(), kind: "int64".into() }).collect();
-        Partitions::of(&files, &held)
+        let (mut all, _) = columns(paths, &Table::default(), "t").unwrap();
+        all.retain(|column| !held.contains(&column.name.as_str()));
+        Partitions::of(paths.iter().copied(), all)
     }
 
     #[test]
@@ -148,8 +190,15 @@ mod tests {
     }
 
     #[test]
+    fn folders_that_disagree_are_united_by_name() {
+        let text = |text: &str| Some(text.to_owned());
+        assert_eq!(found(&["y=1/a", "z=2/a"], &[]).texts(), [[text("1"), None], [None, text("2")]]);
+        assert_eq!(found(&["y=1/z=2/a", "z=3/y=4/a"], &[]).texts(), [[text("1"), text("2")], [text("4"), text("3")]]);
+    }
+
+    #[test]
     fn other_folders_are_none() {
-        for paths in [&["x/a.parquet"][..], &["y=1/a", "z=1/a"], &["y=1/z=2/a", "z=1/a"], &[], &["=1/a", "=2/a"]] {
+        for paths in [&["x/a.parquet"][..], &[], &["=1/a", "=2/a"]] {
             assert!(found(paths, &[]).is_empty(), "{paths:?}");
         }
     }

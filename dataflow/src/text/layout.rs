@@ -132,6 +132,20 @@ fn widths(text: &[u8], is_cut: bool, options: &CsvOptions, delimiter: u8) -> Vec
     widths
 }
 
+/// The first line whose record has another number of fields than the header, and whether it holds nothing but blanks.
+pub(super) fn first_uneven(text: &[u8], skip: u32, options: &CsvOptions) -> Option<(usize, bool)> {
+    let (text, delimiter) = (after(text, skip), options.delimiter.map_or(b',', |delimiter| delimiter as u8));
+    let mut records = reader(text, options, delimiter).into_byte_records().map_while(Result::ok);
+    let width = records.next()?.len();
+    let record = records.find(|record| record.len() != width)?;
+    let at = record.position()?.byte() as usize;
+    // Empty lines stand before a record, not in it.
+    let at = at + text[at..].iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
+    // DOS ended files with the byte 26.
+    let is_blank = record.len() == 1 && record.as_slice().iter().all(|byte| byte.is_ascii_whitespace() || *byte == 26);
+    Some((skip as usize + memchr::memchr_iter(b'\n', &text[..at]).count() + 1, is_blank))
+}
+
 /// What may help where records have other numbers of fields than the header.
 pub(super) fn advice(head: &Head, options: &CsvOptions, delimiter: u8) -> Option<String> {
     let records = reader(&head.text, options, delimiter).into_byte_records().map_while(Result::ok).take(RECORDS);

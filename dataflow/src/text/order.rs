@@ -1,4 +1,6 @@
-//! Files of a folder whose columns stand in another order than in its first file: their text is written anew in that order.
+//! Files of a folder whose columns are others than the table's, or stand in another order: their text is written anew with its columns.
+
+use std::collections::BTreeMap;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::csv::reader::Decoder;
@@ -8,19 +10,22 @@ use futures::stream::{self, BoxStream};
 use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
 
-use super::decoder;
+use super::{Names, decoder};
 use crate::error::DataError;
 use crate::pin::PinnedFile;
 
 /// A backslash before a quote: the text is then not written as RFC 4180 has it.
 const ESCAPED: &[u8] = b"\\\"";
 
-/// Where the columns of the first file stand in another one, and how its fields stand.
+/// Where the columns of the table stand in a file, and how its fields stand.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Order {
     places: Vec<usize>,
     csv: CsvOptions,
+    /// Columns that the file does not have; their places are those behind its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    absent: Vec<String>,
 }
 
 // Options hold no floats.
@@ -29,14 +34,47 @@ impl Eq for Order {}
 impl Order {
     /// Of a file with other names than the first one; `None` where they are no others, or not the same.
     pub(super) fn of(first: &[String], own: &[String], options: &CsvOptions) -> Option<Self> {
+        Self::within(first, own, options).filter(|order| order.absent.is_empty())
+    }
+
+    /// Of a file with some of the table's columns; `None` where it has them all in their order, or others.
+    fn within(all: &[String], own: &[String], options: &CsvOptions) -> Option<Self> {
         let is_plain = options.escape.is_none() && options.comment.is_none() && options.header;
-        if !is_plain || first == own || first.len() != own.len() {
+        if !is_plain || all == own || own.iter().any(|name| !all.contains(name)) {
             return None;
         }
-        let place = |name: &String| own.iter().position(|other| other == name);
+        let absent: Vec<String> = all.iter().filter(|name| !own.contains(name)).cloned().collect();
+        let places = all.iter().map(|name| own.iter().chain(&absent).position(|other| other == name)).collect::<Option<_>>()?;
         let csv = CsvOptions { delimiter: options.delimiter, quote: options.quote, ..CsvOptions::default() };
-        Some(Self { places: first.iter().map(place).collect::<Option<_>>()?, csv })
+        Some(Self { places, csv, absent })
     }
+}
+
+/// For each header, what gives its files the columns of all. One that shares no name with the first, or is odd in a way of its own, may
+/// be a title or a row: then no columns are added, and reading refuses its file.
+pub(super) fn united(headers: &[Names], options: &CsvOptions) -> Vec<Option<Order>> {
+    let Some(first) = headers.first() else { return Vec::new() };
+    let belongs = |own: &Names| own.warnings == first.warnings && own.names.iter().any(|name| first.names.contains(name));
+    if !headers.iter().all(belongs) {
+        return headers.iter().map(|own| Order::of(&first.names, &own.names, options)).collect();
+    }
+    let mut all = first.names.clone();
+    for name in headers[1..].iter().flat_map(|own| &own.names) {
+        if !all.contains(name) {
+            all.push(name.clone());
+        }
+    }
+    headers.iter().map(|own| Order::within(&all, &own.names, options)).collect()
+}
+
+/// What is to be said of columns that some files do not have.
+pub(super) fn lacking(files: &[PinnedFile]) -> Vec<String> {
+    let mut counts = BTreeMap::<&String, usize>::new();
+    for name in files.iter().filter_map(|file| file.packing.as_ref()?.order.as_ref()).flat_map(|order| &order.absent) {
+        *counts.entry(name).or_default() += 1;
+    }
+    let all = files.len();
+    counts.iter().map(|(name, count)| format!("column `{name}` is not in {count} of {all} files: it is null there")).collect()
 }
 
 /// Text on its way.
@@ -46,19 +84,22 @@ struct Reordering {
     pending: Bytes,
     order: Order,
     file: PinnedFile,
+    /// Whether the header is written.
+    begun: bool,
     ended: bool,
 }
 
-/// The text with its columns in the order of the first file.
+/// The text with the columns of the table.
 pub(super) fn reordered(
     text: BoxStream<'static, Result<Bytes, DataError>>,
     order: &Order,
     file: &PinnedFile,
 ) -> BoxStream<'static, Result<Bytes, DataError>> {
-    let names: Vec<String> = (0..order.places.len()).map(|at| at.to_string()).collect();
+    let names: Vec<String> = (order.absent.len()..order.places.len()).map(|at| at.to_string()).collect();
     // Names are a record like others.
     let decoder = decoder(&names, &order.csv, false);
-    let state = Reordering { text, decoder, pending: Bytes::new(), order: order.clone(), file: file.clone(), ended: false };
+    let state =
+        Reordering { text, decoder, pending: Bytes::new(), order: order.clone(), file: file.clone(), begun: false, ended: false };
     stream::try_unfold(state, |mut state| async move { Ok(state.next().await?.map(|piece| (piece, state))) }).boxed()
 }
 
@@ -69,7 +110,7 @@ impl Reordering {
                 && let Some(piece) = self.text.next().await.transpose()?
             {
                 if memchr::memmem::find(&piece, ESCAPED).is_some() {
-                    let message = "its columns stand in another order than those of the first file, and its quotes behind backslashes; write them in one order";
+                    let message = "its columns are fewer or stand in another order than those of other files, and its quotes behind backslashes; write the same ones in one order";
                     return Err(DataError::input(&self.file.location, message));
                 }
                 self.pending = piece;
@@ -82,7 +123,8 @@ impl Reordering {
             if self.decoder.capacity() == 0 || self.ended {
                 let batch = self.decoder.flush().map_err(|error| failed(error.to_string()))?;
                 if let Some(batch) = batch {
-                    return self.order.written(&batch).map(Some).map_err(failed);
+                    let has_header = !std::mem::replace(&mut self.begun, true);
+                    return self.order.written(&batch, has_header).map(Some).map_err(failed);
                 }
             }
         }
@@ -91,15 +133,19 @@ impl Reordering {
 }
 
 impl Order {
-    fn written(&self, batch: &RecordBatch) -> Result<Bytes, String> {
+    fn written(&self, batch: &RecordBatch, has_header: bool) -> Result<Bytes, String> {
         let byte = |sign: Option<char>, usual: u8| sign.map_or(usual, |sign| sign as u8);
         let mut out = csv::WriterBuilder::new()
             .delimiter(byte(self.csv.delimiter, b','))
             .quote(byte(self.csv.quote, b'"'))
             .from_writer(Vec::new());
-        let columns: Vec<_> = self.places.iter().map(|place| batch.column(*place).as_string::<i32>()).collect();
+        let columns: Vec<_> = batch.columns().iter().map(|column| column.as_string::<i32>()).collect();
         for row in 0..batch.num_rows() {
-            let fields = columns.iter().map(|column| if column.is_valid(row) { column.value(row) } else { "" });
+            let fields = self.places.iter().map(|place| match columns.get(*place) {
+                Some(column) if column.is_valid(row) => column.value(row),
+                None if has_header && row == 0 => self.absent[*place - columns.len()].as_str(),
+                _ => "",
+            });
             out.write_record(fields).map_err(|error| error.to_string())?;
         }
         out.into_inner().map(Bytes::from).map_err(|error| error.to_string())

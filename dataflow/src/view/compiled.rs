@@ -39,6 +39,7 @@ pub struct CompiledView {
     offset: Option<Reading>,
     query: Option<Reading>,
     split: Option<Reading>,
+    folds_by: Option<Reading>,
     ids: Vec<Reading>,
     filters: BTreeMap<String, Condition>,
     /// Of each output that stands beside the steps.
@@ -88,6 +89,7 @@ impl CompiledView {
             offset: role(view.offset.as_deref(), None)?,
             query: role(view.query.as_deref(), None)?,
             split: role(view.split.reads(), view.split.reads_as())?,
+            folds_by: role(view.split.folds_by(), None)?,
             ids,
             filters: conditions(view, &prepared, session)?,
             reads_row_ids: view.reads_row_ids(),
@@ -196,6 +198,8 @@ impl CompiledView {
         }
         let text = self.split.as_ref().map(|r| r.read(batch)).transpose()?;
         let places = self.view.split.places(rows, row_ids, text.as_ref())?;
+        let groups = self.folds_by.as_ref().map(|r| r.read(batch)).transpose()?;
+        let places = self.view.split.with_folds(places, row_ids, groups.as_ref())?;
         // By time rows are known by it, and learn from those before them.
         let times = self.view.split.time_ids(text.as_ref())?;
         let (own_ids, row_ids) = (row_ids, times.as_deref().unwrap_or(row_ids));

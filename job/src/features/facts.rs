@@ -252,8 +252,10 @@ impl<'a> Facts<'a> {
         }
         let Answer::Covariance(found) = &self.answer else { return Err(no_training_rows()) };
         if found.rows < 2 || found.means.is_empty() {
-            return Err(if found.rows < 2 {
+            return Err(if found.rows == 0 {
                 no_training_rows()
+            } else if found.rows == 1 {
+                self.refuse("one training row has no directions: it takes two or more")
             } else {
                 self.refuse("other columns have missing values: impute them before")
             });

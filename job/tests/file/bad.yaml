@@ -1103,7 +1103,7 @@ error: `quantiles` are two shares, the lower one first
    |                                      ^
    = help: for example `quantiles: [0.1, 0.9]`
 
-error: `order` is a list of categories, each of them once
+error: `order` is a list of categories, each of them once, or `frequency`
   --> job.yaml:33:35
    |
 33 |   - {ordinal: {columns: a, order: [low, low]}}

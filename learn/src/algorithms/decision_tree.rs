@@ -7,12 +7,15 @@ use crate::registry::Entry;
 use crate::shard::Schema;
 
 /// The line in the registry.
-pub const ENTRY: Entry = entry(Line {
-    name: "decision_tree",
-    summary: "one tree",
-    same: &["cart", "tree"],
-    answers: &[("DecisionTreeClassifier", CLASSES), ("DecisionTreeRegressor", NUMBERS)],
-    params: SINGLE,
-    build: |spec, level| build(Forest::Single, spec, level),
-    check: |params| from_params(Forest::Single, params, &Schema::default(), Level::detect()).map(|_| ()),
-});
+pub const ENTRY: Entry = Entry {
+    details: &["explain", "leaves", "staged"],
+    ..entry(Line {
+        name: "decision_tree",
+        summary: "one tree",
+        same: &["cart", "tree"],
+        answers: &[("DecisionTreeClassifier", CLASSES), ("DecisionTreeRegressor", NUMBERS)],
+        params: SINGLE,
+        build: |spec, level| build(Forest::Single, spec, level),
+        check: |params| from_params(Forest::Single, params, &Schema::default(), Level::detect()).map(|_| ()),
+    })
+};

@@ -99,6 +99,7 @@ pub(super) const fn entry(line: Line) -> Entry {
         takes_text: true,
         takes_missing: true,
         wants_shuffled: false,
+        details: &["explain", "leaves"],
         build,
         check,
     }

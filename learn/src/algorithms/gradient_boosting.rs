@@ -62,6 +62,7 @@ pub const ENTRY: Entry = Entry {
     takes_text: true,
     takes_missing: true,
     wants_shuffled: false,
+    details: &["explain", "leaves", "staged"],
     build,
     check,
 };

@@ -30,6 +30,7 @@ pub const ENTRY: Entry = Entry {
     takes_text: true,
     takes_missing: true,
     wants_shuffled: false,
+    details: &[],
     build,
     check,
 };

@@ -38,6 +38,7 @@ pub const ENTRY: Entry = Entry {
     takes_text: false,
     takes_missing: false,
     wants_shuffled: false,
+    details: &["explain"],
     build,
     check,
 };

@@ -33,6 +33,7 @@ pub const ENTRY: Entry = Entry {
     takes_text: false,
     takes_missing: false,
     wants_shuffled: false,
+    details: &["explain"],
     build,
     check,
 };

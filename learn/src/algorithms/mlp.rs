@@ -39,6 +39,7 @@ pub const ENTRY: Entry = Entry {
     takes_text: true,
     takes_missing: false,
     wants_shuffled: true,
+    details: &[],
     build,
     check,
 };

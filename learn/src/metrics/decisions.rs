@@ -19,6 +19,12 @@ pub struct Decisions {
 }
 
 impl Decisions {
+    /// A line for each true class, a column for each predicted one, the negative first. Rounded weights leave no cell below 0.
+    pub(super) fn counts(&self) -> Vec<Vec<f64>> {
+        let others = |all: f64| (all - self.true_positive).max(0.0);
+        vec![vec![others(self.correct), self.false_positive], vec![others(self.positive), self.true_positive]]
+    }
+
     pub(crate) fn accuracy(&self) -> Outcome {
         Ok(self.correct / self.weight)
     }

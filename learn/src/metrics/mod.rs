@@ -45,7 +45,7 @@ pub struct MetricsOutput {
     /// Many classes only: segment name to how each class fares, in the order of the schema's classes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub classes: BTreeMap<String, Vec<ClassMetrics>>,
-    /// Many classes only, up to [`MOST_SHOWN`]: segment name to what is taken for what.
+    /// Of two to [`MOST_SHOWN`] classes: segment name to what is taken for what.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub confusion: BTreeMap<String, Confusion>,
     /// What is drawn of the rows that a model was not fitted on, else of the training rows.

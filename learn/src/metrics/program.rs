@@ -9,7 +9,7 @@ use super::MetricsOutput;
 use super::beside::beside;
 use super::clusters::ClusterMetrics;
 use super::curves::Shape;
-use super::multiclass::{Table, Tally};
+use super::multiclass::{Confusion, Table, Tally};
 use super::queries::QueryMetrics;
 use super::ranking::{Cell, Entries, Scan, Span, spans};
 use super::scoring::{GROUP, Kept, Names, Scoring, segments, wrong};
@@ -299,6 +299,9 @@ impl Metrics {
                 let reasons = output.undefined.entry(name.clone()).or_default();
                 reasons.insert(metric.name.to_owned(), reason.to_owned());
             }
+        }
+        if self.task == Task::Binary && self.is_drawn && sums.weighs().is_ok() {
+            output.confusion.insert(name.clone(), Confusion { classes: self.scoring.names(), counts: sums.decisions().counts() });
         }
         if let Some(table) = table.filter(|_| sums.weighs().is_ok()) {
             let names = self.scoring.names();

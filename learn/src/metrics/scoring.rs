@@ -105,9 +105,11 @@ impl Scoring {
 
     /// Names of the classes: the schema's, or their numbers.
     pub fn names(&self) -> Vec<String> {
-        match self.schema.classes.len() == self.outputs {
+        // Two classes have one score.
+        let classes = self.outputs.max(2);
+        match self.schema.classes.len() == classes {
             true => self.schema.classes.clone(),
-            false => (0..self.outputs).map(|class| class.to_string()).collect(),
+            false => (0..classes).map(|class| class.to_string()).collect(),
         }
     }
 

@@ -7,6 +7,7 @@ use super::curves::Shape;
 use super::decisions::Decisions;
 use super::table::Outcome;
 use crate::algorithm::Merge;
+use crate::kernels::each::Function;
 use crate::math;
 use crate::model::Task;
 use crate::statistics::compensated::Compensated;
@@ -125,8 +126,13 @@ impl Merge for Spread {
 
 /// −ln of a probability, clipped as scikit-learn does for f64.
 pub(super) fn surprise(probability: f64) -> f64 {
+    -math::ln(clipped(probability))
+}
+
+#[inline(always)]
+fn clipped(probability: f64) -> f64 {
     let clipped = if probability < f64::EPSILON { f64::EPSILON } else { probability };
-    -math::ln(if clipped > 1.0 - f64::EPSILON { 1.0 - f64::EPSILON } else { clipped })
+    if clipped > 1.0 - f64::EPSILON { 1.0 - f64::EPSILON } else { clipped }
 }
 
 impl Sums {
@@ -138,6 +144,12 @@ impl Sums {
     /// Sums of one segment of a shard where a row has one score; from `cut` on it is positive. Without one, classes are only counted.
     pub fn of(task: Task, cut: Option<f64>, scored: &Scored) -> Self {
         let unit = scored.weight.is_none_or(|w| w.iter().all(|w| *w == 1.0));
+        let fit = |all, (score, target): (&f64, &f64)| all & score.is_finite() & ((*target == 0.0) | (*target == 1.0));
+        if let (Task::Binary, Some(cut), true) = (task, cut, unit)
+            && scored.scores.iter().zip(scored.target).fold(true, fit)
+        {
+            return Self::of_two_classes(cut, scored.scores, scored.target);
+        }
         let mut sums = Self { unit, ..Self::default() };
         for (score, target, weight) in scored.rows() {
             sums.rows += 1;
@@ -160,6 +172,28 @@ impl Sums {
             sums.target = Spread::of(usable.map(|(_, y, w)| (y, w)));
         }
         sums
+    }
+
+    /// The same bits of sound rows that weigh 1, without a branch that a row decides: a search asks it of every trial.
+    fn of_two_classes(cut: f64, scores: &[f64], target: &[f64]) -> Self {
+        let rows = || scores.iter().copied().zip(target.iter().copied());
+        let mut logs: Vec<f64> = rows().map(|(p, y)| clipped(if y == 1.0 { p } else { 1.0 - p })).collect();
+        Function::Ln.apply(&mut logs);
+        let (mut loss, mut squared, mut surplus) = (Compensated::default(), Compensated::default(), [0.0; BINS]);
+        let (mut positive, mut predicted, mut both) = (0u64, 0u64, 0u64);
+        for ((p, y), log) in rows().zip(&logs) {
+            loss.add(-log);
+            squared.add((y - p) * (y - p));
+            surplus[usize::from((p * BINS as f64) as u8).min(BINS - 1)] += p - y;
+            positive += u64::from(y > 0.5);
+            predicted += u64::from(p >= cut);
+            both += u64::from((y > 0.5) & (p >= cut));
+        }
+        let rows = logs.len() as u64;
+        let counts = [rows, positive, both, predicted - both, rows + 2 * both - positive - predicted];
+        let [weight, positive, true_positive, false_positive, correct] =
+            counts.map(|n| Compensated::of(std::iter::once(n as f64)));
+        Self { rows, weight, positive, loss, squared, true_positive, false_positive, correct, surplus, ..Self::empty() }
     }
 
     fn fits(&mut self, task: Task, score: f64, target: f64, weight: f64) -> bool {

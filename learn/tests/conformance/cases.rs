@@ -1,6 +1,7 @@
 //! What is tried: every learner of the registry with several parameters, a program of integers, and the rows for both.
 
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde_json::{Value, json};
 use sheaf_learn::kernels::Level;
@@ -163,11 +164,21 @@ pub fn each_case(check: impl Fn(&Case)) {
 }
 
 pub fn each_spec(filter: impl Fn(&Entry) -> bool, check: impl Fn(&ProgramSpec)) {
-    for entry in learners().filter(|entry| filter(entry)) {
+    each_of(|entry| if filter(entry) { variants(entry) } else { Vec::new() }, check);
+}
+
+/// Tries every learner with these parameters, and names all that fail.
+pub fn each_of(variants: impl Fn(&Entry) -> Vec<Value>, check: impl Fn(&ProgramSpec)) {
+    let mut failed = Vec::new();
+    for entry in learners() {
         for params in variants(entry) {
-            check(&ProgramSpec { name: entry.name.into(), schema: schema_of(entry, &params), params });
+            let spec = ProgramSpec { name: entry.name.into(), schema: schema_of(entry, &params), params };
+            if catch_unwind(AssertUnwindSafe(|| check(&spec))).is_err() {
+                failed.push(Case::Of(spec).to_string());
+            }
         }
     }
+    assert!(failed.is_empty(), "these fail, in the order of the messages above:\n{}", failed.join("\n"));
 }
 
 /// Learners whose models have a coefficient per slot.
@@ -223,7 +234,15 @@ fn schema_of(entry: &Entry, params: &Value) -> Schema {
 /// The dataset with the columns of a spec's schema, which are the first ones. Where there are three classes, the second
 /// ones are rows with a large `a` that would be of the first.
 pub fn shards_of(spec: &ProgramSpec, size: usize) -> Vec<EncodedShard> {
-    let mut shards = shards(size);
+    suited(spec, shards(size))
+}
+
+/// These rows of the dataset in this order, as one such shard of training rows.
+pub fn training_rows(spec: &ProgramSpec, rows: impl Iterator<Item = usize>) -> EncodedShard {
+    suited(spec, vec![shard(0, rows, Some(Segment::Train))]).remove(0)
+}
+
+fn suited(spec: &ProgramSpec, mut shards: Vec<EncodedShard>) -> Vec<EncodedShard> {
     for shard in &mut shards {
         shard.columns.truncate(spec.schema.features.len());
         if task_of(&spec.name, &spec.params) == Some(Task::Multiclass) {
@@ -239,9 +258,9 @@ pub fn shards_of(spec: &ProgramSpec, size: usize) -> Vec<EncodedShard> {
 }
 
 /// Rows `rows` of the dataset as one shard: about a fifth are not training rows; or all of them are of one segment.
-fn shard(index: u32, rows: Range<usize>, only: Option<Segment>) -> EncodedShard {
+fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<Segment>) -> EncodedShard {
     let segment = |i: usize| only.map_or_else(|| usize::from(number(i, 50) > 0.6) * (1 + i % 2), |segment| segment as usize);
-    let mut order: Vec<usize> = rows.clone().collect();
+    let mut order: Vec<usize> = rows.collect();
     order.sort_by_key(|&i| segment(i));
     let n = order.len();
     let end = |s: usize| order.iter().filter(|&&i| segment(i) < s).count();

@@ -7,6 +7,7 @@
 
 mod cases;
 mod cluster;
+mod rows;
 #[path = "../sums/mod.rs"]
 mod sums;
 

@@ -1,17 +1,47 @@
 //! Linear models in f64: the operators of `ai.onnx.ml` for them are f32, so they are spelt out as products and sums.
 
-use sheaf_learn::model::affine;
+use sheaf_learn::model::{LinearModel, SoftmaxModel, Task, affine};
 use sheaf_learn::shard::{FeatureKind, Schema};
+use sheaf_learn::trees::objective::Link;
 
-use super::ExportError;
 use super::graph::{Graph, Name, int};
 use super::proto::element::DOUBLE;
+use super::{ExportError, Form, Meaning};
+
+impl Form for LinearModel {
+    fn elements(&self) -> i32 {
+        DOUBLE
+    }
+
+    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+        margins(graph, &[(self.intercept, &self.coefficients)], schema, features)
+    }
+
+    fn meaning(&self) -> Meaning {
+        Meaning::Linked(if self.task == Task::Binary { Link::Logistic } else { Link::Identity })
+    }
+}
+
+impl Form for SoftmaxModel {
+    fn elements(&self) -> i32 {
+        DOUBLE
+    }
+
+    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+        let functions = self.intercepts.iter().zip(&self.coefficients).map(|(intercept, own)| (*intercept, &own[..]));
+        margins(graph, &functions.collect::<Vec<_>>(), schema, features)
+    }
+
+    fn meaning(&self) -> Meaning {
+        Meaning::Linked(Link::Softmax)
+    }
+}
 
 /// The margins: f64 numbers, for each row one of each function, which are an intercept and coefficients.
 ///
 /// # Errors
 /// A feature is hashed, or there is none.
-pub fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, features: &Name) -> Result<Name, ExportError> {
     let (shift, scale) = affine(schema);
     let outputs = functions.len();
     // Slot after slot, of each the weights of all functions.

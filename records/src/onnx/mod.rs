@@ -55,6 +55,43 @@ impl From<ExportError> for Fault {
     }
 }
 
+/// What a kind of model says that has a form in ONNX.
+trait Form {
+    /// The type of its scores.
+    fn elements(&self) -> i32;
+
+    /// The type of `features`.
+    fn given(&self) -> i32 {
+        self.elements()
+    }
+
+    /// From features to scores, without the offset.
+    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError>;
+
+    /// What its scores are.
+    fn meaning(&self) -> Meaning;
+}
+
+/// How scores become predictions.
+enum Meaning {
+    /// Through a link.
+    Linked(Link),
+    /// They are mean path lengths.
+    Lengths,
+}
+
+/// The kinds that have a form: a line each.
+fn form(model: &Model) -> Option<&dyn Form> {
+    match model.bare() {
+        Model::Linear(model) => Some(model),
+        Model::Softmax(model) => Some(model),
+        Model::Trees(model) => Some(model),
+        Model::Isolation(model) => Some(model),
+        Model::Network(model) => Some(model),
+        _ => None,
+    }
+}
+
 /// A model as the bytes of an ONNX file.
 ///
 /// # Errors
@@ -62,31 +99,19 @@ impl From<ExportError> for Fault {
 pub fn export(artifact: &Artifact) -> Result<Vec<u8>, ExportError> {
     let schema = &artifact.pipeline.schema;
     artifact.model.check(schema).map_err(|e| ExportError(e.to_string()))?;
-    let mut graph = Graph::default();
-    let elements = match artifact.model.bare() {
-        Model::Linear(_) | Model::Softmax(_) | Model::Network(_) => element::DOUBLE,
-        _ => element::FLOAT,
+    let Some(form) = form(&artifact.model) else {
+        let kind = artifact.model.bare().kind_name().to_lowercase();
+        return Err(ExportError(format!("models of {kind} have no form there; `sheaf predict` scores rows by them")));
     };
+    let (mut graph, elements) = (Graph::default(), form.elements());
     let doc = "numbers as they are, categories as their code, NaN where missing; columns in the order of `sheaf.features`";
-    let given = match artifact.model.bare() {
-        Model::Trees(model) if trees::is_wide(model) => element::DOUBLE,
-        _ => elements,
-    };
-    let features = graph.input("features", given, schema.features.len(), doc);
-    let scores = match artifact.model.bare() {
-        Model::Linear(model) => linear::margins(&mut graph, &[(model.intercept, &model.coefficients)], schema, &features)?,
-        Model::Softmax(model) => {
-            let functions = model.intercepts.iter().zip(&model.coefficients).map(|(intercept, own)| (*intercept, &own[..]));
-            linear::margins(&mut graph, &functions.collect::<Vec<_>>(), schema, &features)?
-        }
-        Model::Trees(model) => trees::scores(&mut graph, model, schema, &features)?,
-        Model::Isolation(model) => trees::scores(&mut graph, &model.forest, schema, &features)?,
-        Model::Network(model) => network::scores(&mut graph, model, schema, &features)?,
-        Model::Decided(_) => return Err(ExportError("it is damaged: it has two thresholds".into())),
-        Model::Clusters(_) => return Err(ExportError("clusters have no form there; `sheaf predict` scores rows by them".into())),
-    };
+    let features = graph.input("features", form.given(), schema.features.len(), doc);
+    let scores = form.write(&mut graph, schema, &features)?;
     let scores = with_offset(&mut graph, artifact, elements, scores);
-    outputs(&mut graph, &artifact.model, schema, elements, &scores)?;
+    match form.meaning() {
+        Meaning::Linked(link) => outputs(&mut graph, &artifact.model, link, schema, elements, &scores)?,
+        Meaning::Lengths => anomalies(&mut graph, artifact.model.kind().threshold(), elements, &scores),
+    }
     let set = |domain: &str, version| OperatorSetIdProto { domain: domain.to_owned(), version };
     let model = ModelProto {
         ir_version: IR_VERSION,
@@ -107,18 +132,14 @@ fn with_offset(graph: &mut Graph, artifact: &Artifact, elements: i32, scores: Na
 }
 
 /// From scores to what is predicted.
-fn outputs(graph: &mut Graph, model: &Model, schema: &Schema, elements: i32, scores: &Name) -> Result<(), ExportError> {
-    let link = match model.bare() {
-        Model::Linear(model) if model.task == Task::Binary => Link::Logistic,
-        Model::Linear(_) | Model::Clusters(_) | Model::Decided(_) => Link::Identity,
-        Model::Softmax(_) => Link::Softmax,
-        Model::Trees(model) => model.link,
-        Model::Network(model) => model.link(),
-        Model::Isolation(model) => {
-            anomalies(graph, model.threshold, elements, scores);
-            return Ok(());
-        }
-    };
+fn outputs(
+    graph: &mut Graph,
+    model: &Model,
+    link: Link,
+    schema: &Schema,
+    elements: i32,
+    scores: &Name,
+) -> Result<(), ExportError> {
     match model.task() {
         Task::Binary => {
             let probability = linked(graph, link, elements, scores, 1, "probability");

@@ -3,15 +3,29 @@
 use sheaf_learn::networks::{Activation, NetworkModel};
 use sheaf_learn::shard::{FeatureKind, Schema};
 
-use super::ExportError;
 use super::graph::{Graph, Name, int};
 use super::proto::element::{DOUBLE, FLOAT};
+use super::{ExportError, Form, Meaning};
+
+impl Form for NetworkModel {
+    fn elements(&self) -> i32 {
+        DOUBLE
+    }
+
+    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+        scores(graph, self, schema, features)
+    }
+
+    fn meaning(&self) -> Meaning {
+        Meaning::Linked(self.link())
+    }
+}
 
 /// The scores: f64 numbers, for each row one or one of each class.
 ///
 /// # Errors
 /// A feature is hashed, or there is none.
-pub fn scores(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+fn scores(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
     let mut value = inputs(graph, model, schema, features)?;
     let shape = model.shape(schema);
     let numbers =

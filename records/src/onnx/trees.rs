@@ -6,14 +6,15 @@
 
 use std::collections::BTreeMap;
 
+use sheaf_learn::isolation::model::IsolationModel;
 use sheaf_learn::shard::{FeatureKind, Schema};
 use sheaf_learn::trees::bins::is_narrow;
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::tree::Tree;
 
-use super::ExportError;
 use super::graph::{Graph, Name, floats, int, ints, text, texts};
 use super::proto::{AttributeProto, element};
+use super::{ExportError, Form, Meaning};
 
 /// Sets of categories that go left, by feature, each with its number among those of the feature.
 type Sets<'a> = BTreeMap<u32, BTreeMap<&'a [u32], usize>>;
@@ -21,8 +22,44 @@ type Sets<'a> = BTreeMap<u32, BTreeMap<&'a [u32], usize>>;
 /// Ascending thresholds, by feature.
 type Thresholds = BTreeMap<u32, Vec<f64>>;
 
+impl Form for TreeModel {
+    fn elements(&self) -> i32 {
+        element::FLOAT
+    }
+
+    fn given(&self) -> i32 {
+        if is_wide(self) { element::DOUBLE } else { element::FLOAT }
+    }
+
+    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+        scores(graph, self, schema, features)
+    }
+
+    fn meaning(&self) -> Meaning {
+        Meaning::Linked(self.link)
+    }
+}
+
+impl Form for IsolationModel {
+    fn elements(&self) -> i32 {
+        element::FLOAT
+    }
+
+    fn given(&self) -> i32 {
+        self.forest.given()
+    }
+
+    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+        scores(graph, &self.forest, schema, features)
+    }
+
+    fn meaning(&self) -> Meaning {
+        Meaning::Lengths
+    }
+}
+
 /// Whether `features` have to be f64 numbers.
-pub fn is_wide(model: &TreeModel) -> bool {
+fn is_wide(model: &TreeModel) -> bool {
     model.trees.iter().flat_map(|tree| &tree.threshold).any(|&threshold| !is_narrow(threshold))
 }
 
@@ -30,7 +67,7 @@ pub fn is_wide(model: &TreeModel) -> bool {
 ///
 /// # Errors
 /// A leaf value is beyond f32.
-pub fn scores(graph: &mut Graph, model: &TreeModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+fn scores(graph: &mut Graph, model: &TreeModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
     let sets = sets(model);
     let thresholds = if is_wide(model) { thresholds(model) } else { Thresholds::new() };
     let (columns, firsts) = columns(graph, &sets, &thresholds, schema, features);

@@ -61,7 +61,7 @@ impl Asked {
                     if let Some(error) = end.error {
                         let (path, message) = (error.path, error.message);
                         let hint = Some(error.hint).filter(|hint| !hint.is_empty());
-                        return Err(refusal(&JobError { path, message, hint }.to_string()));
+                        return Err(refusal(&JobError { hint, ..JobError::at(path, message) }.to_string()));
                     }
                     let schema = decoder.schema().ok_or_else(|| failed(&"an answer without columns"))?;
                     batches.push(RecordBatch::new_empty(schema));

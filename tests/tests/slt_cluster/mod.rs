@@ -101,7 +101,7 @@ impl Distributed {
 /// A refusal as people read it.
 fn text_of(error: v1::JobError) -> String {
     let v1::JobError { path, message, hint } = error;
-    JobError { path, message, hint: Some(hint).filter(|hint| !hint.is_empty()) }.to_string()
+    JobError { hint: Some(hint).filter(|hint| !hint.is_empty()), ..JobError::at(path, message) }.to_string()
 }
 
 fn files(folder: &Path, table: &str) -> String {

@@ -1,5 +1,7 @@
 //! `ordinal`: categories as 0, 1, 2 … in their order, as scikit-learn's `OrdinalEncoder`.
 
+use std::cmp::Reverse;
+
 use serde::Deserialize;
 use serde_json::Value;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -13,8 +15,8 @@ use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, W
 use crate::features::types::{Type, float};
 
 const LIST: Range = Range::Other(
-    "a list of categories",
-    r#"{"type": "array", "items": {"type": ["string", "number", "boolean"]}, "minItems": 1, "uniqueItems": true}"#,
+    "a list of categories, or frequency",
+    r#"{"oneOf": [{"const": "frequency"}, {"type": "array", "items": {"type": ["string", "number", "boolean"]}, "minItems": 1, "uniqueItems": true}]}"#,
 );
 
 pub const STEP: Step = Step {
@@ -23,8 +25,13 @@ pub const STEP: Step = Step {
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("order", LIST, Unsaid::Depends("numbers by size, text by its bytes"), "the categories, the one of 0 first")
-                .same(&["categories"]),
+            row(
+                "order",
+                LIST,
+                Unsaid::Depends("numbers by size, text by its bytes"),
+                "the categories, the one of 0 first; frequency: the most frequent",
+            )
+            .same(&["categories"]),
             row(
                 "unknown",
                 Range::Word(&["missing", "error"]),
@@ -43,9 +50,22 @@ pub const STEP: Step = Step {
 struct Ordinal {
     columns: Vec<String>,
     #[serde(default)]
-    order: Option<Vec<String>>,
+    order: Option<Order>,
     #[serde(default)]
     unknown: Unseen,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Order {
+    Given(Vec<String>),
+    Learnt(By),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum By {
+    Frequency,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
@@ -65,8 +85,12 @@ fn texts(mut written: Written) -> Result<Value, Refusal> {
         Value::Number(number) => Some(number.to_string()),
         _ => None,
     };
-    let wrong = ("order", "`order` is a list of categories, each of them once", "for example `order: [low, middle, high]`");
-    if let Some(order) = written.get_mut("order").filter(|order| !order.is_null()) {
+    let wrong = (
+        "order",
+        "`order` is a list of categories, each of them once, or `frequency`",
+        "for example `order: [low, middle, high]`",
+    );
+    if let Some(order) = written.get_mut("order").filter(|order| !order.is_null() && order.as_str() != Some("frequency")) {
         let texts: Option<Vec<String>> = order.as_array().and_then(|all| all.iter().map(text).collect());
         let texts = texts.filter(|all| !all.is_empty()).ok_or(wrong)?;
         if (1..texts.len()).any(|i| texts[..i].contains(&texts[i])) {
@@ -85,22 +109,28 @@ impl Arguments for Ordinal {
         for name in &names {
             planner.encode(name, Kind::Plain(Type::Float64));
         }
-        let order = self.order.clone().unwrap_or_default();
+        let by_frequency = matches!(self.order, Some(Order::Learnt(By::Frequency)));
+        let order = if let Some(Order::Given(order)) = &self.order { order.clone() } else { Vec::new() };
         let strict = self.unknown == Unseen::Error;
         let table = |column: &String| Table { numbers: numbered(&order), names: order.clone(), strict, ..Table::of(column) };
         let ops = names.iter().map(|column| Op::Table(table(column))).collect();
-        if self.order.is_some() {
+        if self.order.is_some() && !by_frequency {
             return vec![Planned::Ready(ops)];
         }
         let statistic = Statistic::Values { limit: MOST_CATEGORIES, advice: None };
         vec![Planned::learn("ordinal", statistic, names, ops, move |op, facts| {
             if let Op::Table(table) = op {
-                table.names = facts.values(&table.column)?.values.iter().map(|(value, _)| value.clone()).collect();
+                let mut met = facts.values(&table.column)?.values.clone();
                 let whole = types.iter().any(|(name, ty)| *name == table.column && ty.is_some_and(Type::is_integer));
                 match whole {
-                    true => table.names.sort_by_key(|name| name.parse::<i128>().unwrap_or(i128::MAX)),
-                    false => table.names.sort_unstable(),
+                    true => met.sort_by_key(|(name, _)| name.parse::<i128>().unwrap_or(i128::MAX)),
+                    false => met.sort_unstable(),
                 }
+                if by_frequency {
+                    // Equally frequent ones stay in the order of their values.
+                    met.sort_by_key(|(_, rows)| Reverse(*rows));
+                }
+                table.names = met.into_iter().map(|(name, _)| name).collect();
                 table.numbers = numbered(&table.names);
             }
             Ok(())

@@ -3,12 +3,12 @@
 
 use serde::Deserialize;
 
-use crate::JobError;
 use crate::features::frame::{Col, Kind};
 use crate::features::op::{Op, SqlColumn};
 use crate::features::plan::Planner;
 use crate::features::step::{Arguments, Planned, Step, Takes, planned};
 use crate::features::types::Type;
+use crate::{ErrorKind, JobError};
 
 pub const STEP: Step = Step {
     name: "sql",
@@ -62,8 +62,8 @@ fn expression(planner: &mut Planner<'_>, column: &str, expression: &str) -> Opti
 
 /// A column that exists but cannot be read is not "not found".
 fn explain(planner: &Planner<'_>, path: &str, error: JobError) -> JobError {
-    let Some(name) = error.message.strip_prefix("column `").and_then(|m| m.split('`').next()) else { return error };
-    let Some(col) = planner.frame.cols.iter().find(|c| c.name == name) else { return error };
+    let ErrorKind::UnknownColumn(name) = &error.kind else { return error };
+    let Some(col) = planner.frame.cols.iter().find(|c| c.name == *name) else { return error };
     match (&col.gone, &col.kind) {
         (Some(_), _) => planner.frame.unknown(path, name),
         (None, Kind::Plain(_)) => error,

@@ -225,6 +225,7 @@ fn empty_segment(split: Option<&Split>, segment: &str) -> Option<String> {
         (_, "train") => None,
         (None, _) => Some("without `split` every row trains".into()),
         (Some(Split::Random { folds: Some(_), .. } | Split::Time(TimeSplit { folds: Some(_), .. })), FOLDS) => None,
+        (Some(Split::Column { folds: Some(_), .. }), FOLDS) => None,
         (_, FOLDS) => Some("`split` makes no folds".into()),
         (Some(Split::Random { test: 0.0, .. }), "test") | (Some(Split::Random { validation: 0.0, .. }), "validation") => {
             Some(format!("`split` gives none to {segment}"))

@@ -57,7 +57,7 @@ const STRATIFIED: Grammar = Grammar { what: "a stratified split", ..GROUP };
 const TIME: Grammar =
     Grammar { what: "a split by time", keys: &["by", "column", "test", "validation", "gap", "folds"], ..RANDOM };
 
-const TABLES: Grammar = Grammar { what: "a split by tables", keys: &["by", "train", "validation", "test"], ..RANDOM };
+const TABLES: Grammar = Grammar { what: "a split by tables", keys: &["by", "train", "validation", "test", "folds"], ..RANDOM };
 
 /// The view that a split by tables makes, and its column that says the segment.
 const VIEW: (&str, &str) = ("split", "segment");
@@ -65,13 +65,8 @@ const VIEW: (&str, &str) = ("split", "segment");
 /// Fewest and most folds.
 const FOLDS: (i128, i128) = (2, 20);
 
-const COLUMN: Grammar = Grammar {
-    what: "a split by column",
-    keys: &["by", "column", "train", "validation", "test"],
-    hidden: &[],
-    later: &["folds"],
-    peers: PEERS,
-};
+const COLUMN: Grammar =
+    Grammar { what: "a split by column", keys: &["by", "column", "train", "validation", "test", "folds"], ..RANDOM };
 
 /// Reads the section. A group that it names becomes a role; a split by tables adds a view of them all.
 pub fn read(reader: &mut Reader<'_>, node: &Node, columns: &mut Roles, tables: &mut Vec<Table>) -> Option<Split> {
@@ -193,6 +188,7 @@ fn time(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option
 
 /// All rows of the tables, with the segment as a column.
 fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Table>) -> Option<Split> {
+    let folds = folds_alone(reader, fields)?;
     let mut parts = Vec::new();
     for segment in ["train", "validation", "test"] {
         let Some(node) = fields.get(segment) else { continue };
@@ -217,7 +213,7 @@ fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Tabl
     }
     reader.spans.insert(join("tables", VIEW.0), fields.place);
     tables.push(Table::view(VIEW.0, parts.join("\nUNION ALL BY NAME\n")));
-    Some(Split::Column { column: VIEW.1.to_owned(), train: None, validation: None, test: None, joined: false })
+    Some(Split::Column { column: VIEW.1.to_owned(), train: None, validation: None, test: None, folds, joined: false })
 }
 
 fn folds(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
@@ -225,6 +221,16 @@ fn folds(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
         Some(node) => Some(Some(reader.integer(node, "split.folds", FOLDS.0, FOLDS.1)? as u32)),
         None => Some(None),
     }
+}
+
+/// The folds of a split that names its segments: validation is not among them then.
+fn folds_alone(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
+    let folds = folds(reader, fields)?;
+    if folds.is_some() && fields.get("validation").is_some() {
+        no_validation_beside_folds(reader, fields);
+        return None;
+    }
+    Some(folds)
 }
 
 fn no_validation_beside_folds(reader: &mut Reader<'_>, fields: &Fields<'_>) {
@@ -314,20 +320,27 @@ fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
         reader.error(fields.place, "split", message).help("train, validation and test need different values");
         return None;
     }
-    Some(Split::Column { column, train, validation, test, joined: false })
+    Some(Split::Column { column, train, validation, test, folds: folds_alone(reader, fields)?, joined: false })
 }
 
-/// Tells of an entity that has rows at several times, which a random split puts on both sides.
+/// Tells of what a random split puts on both sides: earlier and later rows, and an entity that has rows at several times.
 pub fn tell_leaks(reader: &mut Reader<'_>, job: &Job) {
     let Roles { key, time, group, query, .. } = &job.columns;
     let is_time =
         |name: &&String| time.as_ref() == Some(*name) || job.tables.iter().any(|table| table.time.as_ref() == Some(*name));
     let entity: Vec<&str> = key.iter().filter(|name| !is_time(name)).map(String::as_str).collect();
-    let drawn = matches!(job.split, Some(Split::Random { .. })) && group.is_none() && query.is_none();
-    if !drawn || entity.is_empty() || entity.len() == key.len() {
+    if !matches!(job.split, Some(Split::Random { .. })) {
         return;
     }
     let place = reader.spans.get("split").unwrap_or_default();
+    if let Some(time) = time {
+        let message =
+            format!("a random split trains on rows of a later `{time}` than those that test: `by: time` tests by the newest");
+        reader.note(place, "split", message);
+    }
+    if group.is_some() || query.is_some() || entity.is_empty() || entity.len() == key.len() {
+        return;
+    }
     let entity = entity.join(", ");
     let message = format!(
         "rows of one `{entity}` at other times stand on both sides of a random split: `by: time` tests by later rows, `by: group` by others"
@@ -355,7 +368,7 @@ pub fn schema() -> Value {
             "type": "object",
             "required": ["by"],
             "additionalProperties": false,
-            "properties": {"by": {"const": "tables"}, "train": word, "validation": word, "test": word}
+            "properties": {"by": {"const": "tables"}, "train": word, "validation": word, "test": word, "folds": folds}
         },
         {
             "type": "object",
@@ -374,7 +387,7 @@ pub fn schema() -> Value {
             "type": "object",
             "required": ["column"],
             "additionalProperties": false,
-            "properties": {"by": {"const": "column"}, "column": word, "train": word, "validation": word, "test": word}
+            "properties": {"by": {"const": "column"}, "column": word, "train": word, "validation": word, "test": word, "folds": folds}
         }
     ]})
 }

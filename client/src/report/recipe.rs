@@ -1,0 +1,41 @@
+//! What a model was made of: data, split and feature steps. Keys read, all optional: `recipe {tables, target, split, steps}`, `rows`.
+
+use serde_json::Value;
+
+use super::charts::plain;
+use super::{list, table, text};
+use crate::render::format;
+
+pub fn data(result: &Value) -> Option<String> {
+    let recipe = result.get("recipe")?;
+    let said = ["tables", "target", "split"].into_iter().filter(|key| !recipe[*key].is_null());
+    let facts: Vec<Vec<String>> = said.map(|key| vec![key.to_owned(), plain(written(&recipe[key]))]).collect();
+    let all = result["rows"]["prepared"].as_u64()?.max(1) as f64;
+    let segment = |name: &str| {
+        let rows = result["rows"][name].as_u64()?;
+        Some(vec![name.to_owned(), format::count(rows), format::percent(rows as f64 / all)])
+    };
+    let segments: Vec<Vec<String>> = ["prepared", "train", "validation", "test"].into_iter().filter_map(segment).collect();
+    let segments = table(&[("", false), ("rows", true), ("share", true)], &segments)?;
+    Some(table(&[("", false), ("", false)], &facts)? + &segments)
+}
+
+pub fn steps(result: &Value) -> Option<String> {
+    let row = |step: &Value| {
+        vec![plain(text(step, "name").unwrap_or_default()), format!("<code>{}</code>", plain(written(&step["arguments"])))]
+    };
+    table(&[("step", false), ("with", false)], &list(&result["recipe"], "steps").iter().map(row).collect::<Vec<_>>())
+}
+
+/// A value without the marks of JSON.
+fn written(value: &Value) -> String {
+    match value {
+        Value::String(word) => word.clone(),
+        Value::Array(items) => items.iter().map(written).collect::<Vec<_>>().join(", "),
+        Value::Object(keys) => {
+            let said = keys.iter().filter(|(_, value)| !value.is_null());
+            said.map(|(key, value)| format!("{key}: {}", written(value))).collect::<Vec<_>>().join("; ")
+        }
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,59 @@
+//! Times as they are written for others. Spark and Delta know no nanoseconds, which times of text files and of pandas are counted in:
+//! they become microseconds, unless one of them would lose a digit.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::{
+    DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType,
+};
+use futures::TryStreamExt as _;
+
+use crate::error::DataError;
+use crate::reader::Reader;
+
+const NANOSECONDS: i64 = 1_000;
+
+/// The columns that are read and say whether microseconds hold what is written; none if that has no nanoseconds.
+pub fn deciding(read: &Schema, written: &Schema) -> Vec<String> {
+    let is_fine = |field: &&FieldRef| matches!(field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _));
+    let fine = || written.fields().iter().filter(is_fine);
+    let are_copies = fine().all(|field| read.field_with_name(field.name()).is_ok_and(|own| own.data_type() == field.data_type()));
+    fine().filter(|_| are_copies).map(|field| field.name().clone()).collect()
+}
+
+/// Whether microseconds hold all times of some shards.
+pub async fn suffice(reader: &Reader, shards: Range<u32>) -> Result<bool, DataError> {
+    let mut shards = reader.shards(shards);
+    while let Some(shard) = shards.try_next().await? {
+        let times = shard.batch.columns().iter().filter_map(|column| column.as_primitive_opt::<TimestampNanosecondType>());
+        if times.flatten().flatten().any(|time| time % NANOSECONDS != 0) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The same columns with microseconds in place of nanoseconds.
+pub fn schema(schema: &Schema) -> SchemaRef {
+    let coarse = |field: &FieldRef| match field.data_type() {
+        DataType::Timestamp(TimeUnit::Nanosecond, zone) => {
+            Arc::new(Field::clone(field).with_data_type(DataType::Timestamp(TimeUnit::Microsecond, zone.clone())))
+        }
+        _ => Arc::clone(field),
+    };
+    Arc::new(Schema::new_with_metadata(schema.fields().iter().map(coarse).collect::<Vec<_>>(), schema.metadata().clone()))
+}
+
+/// The same of rows.
+pub(crate) fn rows(rows: &RecordBatch) -> RecordBatch {
+    let coarse = |column: &ArrayRef| match column.as_primitive_opt::<TimestampNanosecondType>() {
+        Some(times) => {
+            let coarse = times.unary::<_, TimestampMicrosecondType>(|time| time / NANOSECONDS);
+            Arc::new(coarse.with_timezone_opt(times.timezone())) as ArrayRef
+        }
+        None => Arc::clone(column),
+    };
+    RecordBatch::try_new(schema(rows.schema_ref()), rows.columns().iter().map(coarse).collect()).expect("both change alike")
+}

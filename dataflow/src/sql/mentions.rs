@@ -1,0 +1,122 @@
+//! Under which conditions texts read a table, as far as their grammar says it before any file is opened. What is not plain says nothing.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, JoinConstraint, JoinOperator, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor,
+    TableWithJoins, VisitorMut,
+};
+
+use super::walk::walk;
+use super::{ViewText, text};
+use crate::types::ColumnSpec;
+
+/// The column that a probe gives.
+pub(crate) const FILE: &str = "number/of/file";
+
+/// A place where a table stands in FROM.
+pub(crate) struct Mention {
+    /// For each condition that its rows must meet, a query for [`FILE`] of the table's rows that do.
+    pub(crate) probes: Vec<String>,
+}
+
+/// All mentions of a table in a query and in views, with their conditions about some columns. `None` unless each stands right under
+/// a WHERE and names the columns that it takes: `*` means those of all files.
+pub(crate) fn of(table: &str, columns: &[ColumnSpec], views: &[ViewText], sql: &str) -> Option<Vec<Mention>> {
+    if views.iter().any(|view| view.name == table) {
+        return None;
+    }
+    let mut look = Look { table, columns, named: 0, found: Vec::new() };
+    for sql in views.iter().map(|view| view.sql.as_str()).chain([sql]) {
+        walk(&mut text::parse(sql, "").ok()?, &mut look).continue_value()?;
+    }
+    (look.named > 0 && look.named == look.found.len()).then_some(look.found)
+}
+
+struct Look<'l> {
+    table: &'l str,
+    columns: &'l [ColumnSpec],
+    /// How often the table is named anywhere.
+    named: usize,
+    found: Vec<Mention>,
+}
+
+impl Look<'_> {
+    fn is_table(&self, name: &ObjectName) -> bool {
+        name.0.last().and_then(|part| part.as_ident()).is_some_and(|ident| ident.value == self.table)
+    }
+
+    fn probe(&self, table: &TableFactor, condition: &Expr) -> Option<String> {
+        let written = condition.to_string();
+        let is_about = self.columns.iter().any(|column| written.contains(&column.name));
+        if !is_about || walk(&mut condition.clone(), &mut Subqueries).is_break() {
+            return None;
+        }
+        let probe = format!("SELECT \"{FILE}\" FROM {table} WHERE {written}");
+        // Not every expression is written so that it is read the same again.
+        let Statement::Query(query) = text::parse(&probe, "").ok()? else { return None };
+        matches!(query.body.as_ref(), SetExpr::Select(again) if again.selection.as_ref() == Some(condition)).then_some(probe)
+    }
+}
+
+impl VisitorMut for Look<'_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        let is_hidden = query.with.iter().flat_map(|with| &with.cte_tables).any(|part| part.alias.name.value == self.table);
+        if is_hidden { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
+        self.named += usize::from(self.is_table(name));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        let is_named = |item: &SelectItem| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. });
+        let names_columns = !select.projection.is_empty() && select.projection.iter().all(is_named);
+        let Some(condition) = select.selection.as_ref().filter(|_| names_columns) else { return ControlFlow::Continue(()) };
+        for table in select.from.iter().flat_map(filtered) {
+            if let TableFactor::Table { name, alias, args: None, sample: None, .. } = table
+                && self.is_table(name)
+                && alias.as_ref().is_none_or(|alias| alias.columns.is_empty())
+            {
+                let probes = conjuncts(condition).into_iter().filter_map(|one| self.probe(table, one)).collect();
+                self.found.push(Mention { probes });
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Stops at the first.
+struct Subqueries;
+
+impl VisitorMut for Subqueries {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+        ControlFlow::Break(())
+    }
+}
+
+/// The tables whose rows a WHERE sees as they are: no join puts nulls in their place or merges their columns.
+fn filtered(from: &TableWithJoins) -> Vec<&TableFactor> {
+    let mut tables = vec![&from.relation];
+    for join in &from.joins {
+        match &join.join_operator {
+            JoinOperator::Join(JoinConstraint::On(_)) | JoinOperator::Inner(JoinConstraint::On(_)) => tables.push(&join.relation),
+            JoinOperator::Left(JoinConstraint::On(_)) | JoinOperator::LeftOuter(JoinConstraint::On(_)) => {}
+            _ => return Vec::new(),
+        }
+    }
+    tables
+}
+
+fn conjuncts(condition: &Expr) -> Vec<&Expr> {
+    match condition {
+        Expr::BinaryOp { left, op: BinaryOperator::And, right } => [conjuncts(left), conjuncts(right)].concat(),
+        Expr::Nested(inner) => conjuncts(inner),
+        other => vec![other],
+    }
+}

@@ -1,0 +1,154 @@
+//! Files that are never opened, since a query excludes them by their partition values. The conditions stay in the query, and the
+//! engine that runs it judges them here, too. Columns and types of a folder are then those of the other files: where these leave a
+//! doubt, all are opened.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array};
+use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
+use datafusion::catalog::TableProvider;
+use datafusion::datasource::MemTable;
+use datafusion::physical_plan::collect;
+use futures::future::BoxFuture;
+use sheaf_job::{Param, Table};
+
+use super::{OpenTable, Partitions, open_some, planning_schema};
+use crate::error::DataError;
+use crate::sql::mentions::{self, FILE, Mention};
+use crate::sql::{self, TableShape, ViewText};
+use crate::stores::Stores;
+use crate::types::ColumnSpec;
+
+/// All that reads some tables.
+pub(crate) struct Question<'q> {
+    pub(crate) sql: &'q str,
+    pub(crate) views: &'q [ViewText],
+    pub(crate) params: &'q BTreeMap<String, Param>,
+    pub(crate) now_ns: i64,
+    /// Tables that something else reads, too.
+    pub(crate) whole: Vec<String>,
+}
+
+/// Tables by their names.
+type Opened = Vec<(String, OpenTable)>;
+
+/// Opens tables as far as a question needs their files.
+pub(crate) fn open_for<'a>(
+    stores: &'a Stores,
+    tables: &'a [&'a Table],
+    question: &'a Question<'a>,
+) -> BoxFuture<'a, Result<Opened, DataError>> {
+    // Boxed: planning twice over would else lie within the future of every caller.
+    Box::pin(async move {
+        let (mut open, mut pruned) = (Opened::new(), Vec::new());
+        for table in tables {
+            let sieve = Sieve::of(table, question);
+            let (some, left_out) = open_some(stores, table, sieve.as_ref()).await?;
+            if left_out > 0 {
+                pruned.push((open.len(), left_out));
+            }
+            open.push((table.name.clone(), some));
+        }
+        let is_enough = pruned.is_empty() || question.fits(stores, &open).await;
+        for (at, left_out) in pruned {
+            let (name, table) = &mut open[at];
+            if is_enough {
+                let all = left_out + table.files.len();
+                let told = format!("{left_out} of {all} files are not opened, since the query excludes their partitions");
+                table.warnings.push(format!("tables.{name}: {told}; they have no say in the types of columns"));
+            } else {
+                *table = super::open(stores, tables[at]).await?;
+            }
+        }
+        Ok(open)
+    })
+}
+
+impl Question<'_> {
+    /// Whether it is planned over these columns without a word: a division of whole numbers may be none over all files.
+    async fn fits(&self, stores: &Stores, open: &[(String, OpenTable)]) -> bool {
+        let mut shapes = Vec::new();
+        for (name, table) in open {
+            shapes.push(TableShape { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
+        }
+        let session = stores.session(self.now_ns);
+        let planned = sql::plan_question(&session, &shapes, self.views, self.sql, self.params, self.now_ns, "").await;
+        planned.is_ok_and(|query| query.warnings.is_empty() && session.state().optimize(&query.plan).is_ok())
+    }
+}
+
+/// Whether some files of a table say what its columns are: nothing is odd in them, each column has a value, none is one of the
+/// paths', and those of a model's training are there as they were.
+pub(super) fn stands_alone(open: &OpenTable, table: &Table, in_paths: &[ColumnSpec]) -> bool {
+    let has = |name: &str, kind: &str| open.columns.iter().chain(in_paths).any(|own| own.name == name && own.kind == kind);
+    open.warnings.is_empty()
+        && !open.facts.nulls(open.columns.len()).contains(&Some(open.rows()))
+        && in_paths.iter().all(|column| open.column(&column.name).is_none())
+        && table.types.iter().all(|(name, kind)| has(name, kind))
+}
+
+/// The files of these numbers.
+pub(super) fn only<T>(files: Vec<T>, passed: &BTreeSet<u64>) -> Vec<T> {
+    files.into_iter().zip(0_u64..).filter(|(_, at)| passed.contains(at)).map(|(file, _)| file).collect()
+}
+
+/// The conditions under which a question reads a table.
+pub(super) struct Sieve<'q> {
+    name: &'q str,
+    question: &'q Question<'q>,
+}
+
+impl<'q> Sieve<'q> {
+    fn of(table: &'q Table, question: &'q Question<'q>) -> Option<Self> {
+        (table.rules.finds_out() && !question.whole.contains(&table.name)).then_some(Self { name: &table.name, question })
+    }
+
+    /// Numbers of the files that some mention of the table may need, one at least; `None` where all are.
+    pub(super) async fn passed(&self, stores: &Stores, partitions: &Partitions) -> Option<BTreeSet<u64>> {
+        let count = partitions.values.len();
+        if count < 2 {
+            return None;
+        }
+        let mentions = mentions::of(self.name, &partitions.columns, self.question.views, self.question.sql)?;
+        let files = [self.files(partitions)?];
+        let mut passed = BTreeSet::new();
+        for Mention { probes } in mentions {
+            let mut own: BTreeSet<u64> = (0..count as u64).collect();
+            for probe in probes {
+                // A condition that needs another column, or fails, excludes nothing.
+                if let Some(found) = self.ask(stores, &files, &probe).await {
+                    own.retain(|at| found.contains(at));
+                }
+            }
+            passed.extend(own);
+        }
+        if passed.is_empty() {
+            passed.insert(0);
+        }
+        (passed.len() < count).then_some(passed)
+    }
+
+    /// A table with a row for each file: its partition values and its number.
+    fn files(&self, partitions: &Partitions) -> Option<TableShape> {
+        let (mut fields, mut columns) = (partitions.fields(), partitions.batch().ok()?.columns().to_vec());
+        let numbers: ArrayRef = Arc::new(UInt64Array::from_iter_values(0..partitions.values.len() as u64));
+        fields.push(Arc::new(Field::new(FILE, DataType::UInt64, false)));
+        columns.push(numbers);
+        let schema = Arc::new(Schema::new(fields));
+        let rows = RecordBatch::try_new(Arc::clone(&schema), columns).ok()?;
+        let provider: Arc<dyn TableProvider> = Arc::new(MemTable::try_new(Arc::clone(&schema), vec![vec![rows]]).ok()?);
+        Some(TableShape { name: self.name.to_owned(), schema, provider: Some(provider) })
+    }
+
+    async fn ask(&self, stores: &Stores, files: &[TableShape], probe: &str) -> Option<BTreeSet<u64>> {
+        let session = stores.session(self.question.now_ns);
+        let query = sql::plan(&session, files, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
+        let plan = session.state().create_physical_plan(&query.plan).await.ok()?;
+        let mut found = BTreeSet::new();
+        for batch in collect(plan, session.task_ctx()).await.ok()? {
+            found.extend(batch.column(0).as_primitive_opt::<UInt64Type>()?.values().iter().copied());
+        }
+        Some(found)
+    }
+}

@@ -1,0 +1,126 @@
+//! What every feature step must hold: a row's features are the same in any batch, values that training has not seen are
+//! taken, and constant columns, one training row or none give numbers or an error of the data.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, StringArray};
+use arrow::record_batch::RecordBatch;
+use sheaf_dataflow::features::FitError;
+use sheaf_dataflow::prepared::PreparedShard;
+use sheaf_dataflow::view::{CompiledView, View};
+use sheaf_job::Job;
+use sheaf_job::features::STEPS;
+use sheaf_job::file::{Overrides, Source, read, render};
+use sheaf_learn::model::affine;
+use sheaf_learn::shard::Column;
+
+use crate::fitting::{fit, session};
+use crate::{batches, each};
+
+/// A job of the step, over the columns that it takes.
+fn job_of(step: &str) -> Job {
+    let (columns, keys) = match step {
+        "binarize" | "impute" | "interaction" | "keep" | "normalize" | "polynomial" => ("a, b", "columns: [a, b]"),
+        "max_abs" | "min_max" | "power" | "quantile_bins" | "robust" | "standardize" | "drop" => ("a, b", "columns: a"),
+        "quantile_transform" => ("a", "columns: a, quantiles: 10"),
+        "bucketize" => ("a", "columns: a, edges: [2, 5]"),
+        "pca" => ("a, b", "columns: [a, b], components: 2, whiten: true"),
+        "select" => ("a, b", "columns: [a, b], top: 1"),
+        "sql" => ("a, b", "c: a + b"),
+        "rename" => ("a", "a: c"),
+        "count_encode" | "one_hot" | "ordinal" | "target_encode" | "woe" | "count_words" | "tf_idf" => ("city", "columns: city"),
+        "hash" | "hash_words" => ("city", "columns: city, size: 16"),
+        "cyclical" | "date_parts" => ("since", "columns: since, parts: [month, day_of_week]"),
+        other => panic!("say how `{other}` is tried"),
+    };
+    let algorithm = if step == "woe" { "logistic_regression" } else { "linear_regression" };
+    let text = format!(
+        "version: 1
+name: steps
+tables: {{rows: /rows.parquet}}
+columns: {{target: label}}
+split: {{by: column, column: part}}
+features:
+  - keep: {{columns: [{columns}]}}
+  - {step}: {{{keys}}}
+train: {{algorithm: {algorithm}}}
+"
+    );
+    let source = Source { name: "job.yaml".into(), text };
+    read(&source, &Overrides::default()).unwrap_or_else(|errors| panic!("{}", render(&source, &errors, false))).job
+}
+
+/// Rows whose features have so many values; the first ones train.
+fn table(rows: usize, values: usize, training: usize) -> RecordBatch {
+    let value = || (0..rows).map(move |row| row % values);
+    let part = (0..rows).map(|row| if row < training { "train" } else { "test" });
+    let columns: [(&str, ArrayRef); 6] = [
+        ("a", Arc::new(Float64Array::from_iter_values(value().map(|v| 0.3 + v as f64)))),
+        ("b", Arc::new(Float64Array::from_iter_values(value().map(|v| (v * v % 11) as f64 - 2.5)))),
+        ("city", Arc::new(StringArray::from_iter_values(value().map(|v| format!("new town{v}"))))),
+        ("since", Arc::new(Date32Array::from_iter_values(value().map(|v| 19_000 + 17 * v as i32)))),
+        ("label", Arc::new(Int64Array::from_iter_values((0..rows).map(|row| (row % 2) as i64)))),
+        ("part", Arc::new(StringArray::from_iter_values(part))),
+    ];
+    RecordBatch::try_from_iter(columns).unwrap()
+}
+
+/// Of each row its slots, and the bits of their values.
+fn features(view: &CompiledView, batch: &RecordBatch) -> Vec<Vec<(u32, u64)>> {
+    let shard = view.encode(&PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; batch.num_rows()] }).unwrap();
+    let cells = |column: &Column, row: usize| match (column, column.number(row)) {
+        (Column::Code(codes), _) => vec![(codes[row], 1.0_f64.to_bits())],
+        (_, Some(number)) => vec![(0, number.to_bits())],
+        _ => column.entries(row).into_iter().map(|(slot, value)| (slot, f64::from(value).to_bits())).collect(),
+    };
+    (0..shard.rows).map(|row| shard.columns.iter().flat_map(|column| cells(column, row)).collect()).collect()
+}
+
+fn are_numbers(rows: &[Vec<(u32, u64)>]) -> bool {
+    rows.iter().flatten().all(|(_, bits)| f64::from_bits(*bits).is_finite())
+}
+
+#[test]
+fn seen_and_unseen_values_have_the_same_features_in_any_batch() {
+    let (training, later, session) = (table(100, 7, 90), table(8_200, 13, 0), session());
+    each(STEPS.iter().map(|step| step.name), |step| {
+        let (pipeline, _, _) = fit(&job_of(step), &training, 64).unwrap();
+        let view = View::scoring(&pipeline).compile(later.schema(), &session).unwrap();
+        let whole = features(&view, &later);
+        // An unseen category has no place in an order: it is missing.
+        assert_eq!(are_numbers(&whole), step != "ordinal", "{step}: {:?}", &whole[..13]);
+        for (start, rows) in batches() {
+            assert!(features(&view, &later.slice(start, rows)) == whole[start..start + rows], "{step}: {rows} rows from {start}");
+        }
+    });
+}
+
+/// Every step is fitted on constant columns of which so many rows train.
+fn assert_answered(training: usize) {
+    let (batch, session) = (table(40, 1, training), session());
+    each(STEPS.iter().map(|step| step.name), |step| match fit(&job_of(step), &batch, 16) {
+        Ok((pipeline, _, _)) => {
+            let (shifts, scales) = affine(&pipeline.schema);
+            assert!(shifts.iter().chain(&scales).all(|x| x.is_finite()), "{step}: {shifts:?} {scales:?}");
+            // JSON has no NaN: what is stored must be read again.
+            let view: View = serde_json::from_str(&serde_json::to_string(&View::scoring(&pipeline)).unwrap()).unwrap();
+            assert!(are_numbers(&features(&view.compile(batch.schema(), &session).unwrap(), &batch)), "{step}");
+        }
+        Err(error) => assert!(training < 2 && matches!(error, FitError::Data(_)), "{step}: {error}"),
+    });
+}
+
+#[test]
+fn constant_columns_become_numbers() {
+    assert_answered(30);
+}
+
+#[test]
+fn one_training_row_is_answered() {
+    assert_answered(1);
+}
+
+#[test]
+fn no_training_row_is_answered() {
+    assert_answered(0);
+}

@@ -1,0 +1,114 @@
+//! What rows mean to every learner: a weight is a count, and constant columns, one row and unseen categories give numbers.
+
+use std::iter::repeat_n;
+
+use serde_json::{Value, json};
+use sheaf_learn::algorithm::LearnError;
+use sheaf_learn::model::Model;
+use sheaf_learn::program::{ProgramSpec, run};
+use sheaf_learn::registry::Entry;
+use sheaf_learn::shard::{Column, EncodedShard};
+
+use crate::cases::{each_of, each_spec, shards_of, training_rows};
+
+fn fit(spec: &ProgramSpec, shards: &[EncodedShard]) -> Result<Model, LearnError> {
+    let mut result = run(spec.build().unwrap().as_ref(), shards)?;
+    let model: Model = serde_json::from_value(result["model"].take()).unwrap();
+    model.check(&spec.schema).unwrap();
+    Ok(model)
+}
+
+/// Predictions, all of them numbers, for rows with every category: also the one that never trains, and none.
+fn predictions(spec: &ProgramSpec, model: &Model) -> Vec<f64> {
+    let mut rows = coarse(training_rows(spec, 0..200));
+    rows.columns[6] = Column::Code([0, 1, 2, 3, u32::MAX].into_iter().cycle().take(rows.rows).collect());
+    let found = model.predict(&spec.schema, &rows, 0..rows.rows);
+    assert_eq!(found.len(), rows.rows * model.outputs(&spec.schema));
+    assert!(found.iter().all(|x| x.is_finite()), "{found:?}");
+    found
+}
+
+/// So few values that each has a bin: edges between more of them follow the number of rows, as LightGBM's do.
+fn coarse(mut shard: EncodedShard) -> EncodedShard {
+    for column in &mut shard.columns {
+        match column {
+            Column::F32(values) => values.iter_mut().for_each(|x| *x = (*x * 2.0).floor() / 2.0),
+            Column::F64(values) => values.iter_mut().for_each(|x| *x = (*x * 2.0).floor() / 2.0),
+            _ => {}
+        }
+    }
+    shard
+}
+
+/// Parameters with which nothing that is drawn depends on the rows. `l2` is written: that of sparse columns follows their number.
+fn undrawn(entry: &Entry) -> Vec<Value> {
+    let of_tasks = |params: fn(&str) -> Value| ["regression", "binary", "multiclass"].map(params).to_vec();
+    match entry.name {
+        "linear_regression" => vec![json!({"l2": 0.01}), json!({"l1": 0.01, "l2": 0.01, "solver": "lbfgs"})],
+        "logistic_regression" => vec![json!({"l2": 0.01, "class_weight": "balanced"}), json!({"task": "multiclass", "l2": 0.01})],
+        "decision_tree" => of_tasks(|task| json!({"task": task, "max_depth": 2})),
+        "gradient_boosting" => of_tasks(|task| json!({"task": task, "trees": 3, "max_leaves": 3, "min_samples_leaf": 1})),
+        "mlp" => of_tasks(
+            |task| json!({"task": task, "hidden": [5], "epochs": 5, "batch_size": 65_536, "optimizer": "sgd", "learning_rate": 0.1}),
+        ),
+        "kmeans" => vec![json!({"k": 1})],
+        // They always draw rows or thresholds.
+        "extra_trees" | "isolation_forest" | "random_forest" => Vec::new(),
+        other => panic!("say with which parameters `{other}` draws nothing"),
+    }
+}
+
+#[test]
+fn a_weight_of_two_is_the_row_twice() {
+    const ROWS: usize = 2_000;
+    each_of(undrawn, |spec| {
+        let once = training_rows(spec, 0..ROWS);
+        // Weights go with the target, so that a learner that ignores them is far off.
+        let target = once.target.clone().unwrap();
+        let count = |row: usize| 1 + usize::from(target[row] > 0.0 && row % 4 < 3);
+        let twice = training_rows(spec, (0..ROWS).flat_map(|row| repeat_n(row, count(row))));
+        let learnt = |shard: EncodedShard| predictions(spec, &fit(spec, &[coarse(shard)]).unwrap());
+        let want = learnt(EncodedShard { weight: None, ..twice });
+        let off = |shard: EncodedShard| learnt(shard).iter().zip(&want).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
+        let plain = off(EncodedShard { weight: None, ..once.clone() });
+        let weighted = off(EncodedShard { weight: Some((0..ROWS).map(|row| count(row) as f64).collect()), ..once });
+        // Trees round gradients to 16 bits.
+        assert!(weighted < 1e-3 && plain > 1e-2, "off by {weighted} with weights, by {plain} without");
+    });
+}
+
+#[test]
+fn a_constant_column_and_an_unseen_category_do_no_harm() {
+    each_spec(
+        |_| true,
+        |spec| {
+            let model = fit(spec, &shards_of(spec, 1_536)).unwrap();
+            predictions(spec, &model);
+            assert!(model.kind().importances(&spec.schema).is_none_or(|split| !split.contains_key("constant")));
+        },
+    );
+}
+
+/// A model that predicts numbers, or a refusal.
+fn assert_answered(spec: &ProgramSpec, shard: EncodedShard) {
+    match fit(spec, &[shard]) {
+        Ok(model) => drop(predictions(spec, &model)),
+        Err(error) => assert!(matches!(error, LearnError::Data(_) | LearnError::Param { .. }), "{error}"),
+    }
+}
+
+#[test]
+fn one_row_is_answered() {
+    each_spec(|_| true, |spec| (0..4).for_each(|row| assert_answered(spec, training_rows(spec, row..row + 1))));
+}
+
+#[test]
+fn columns_that_are_all_constant_are_answered() {
+    each_spec(
+        |_| true,
+        |spec| {
+            let columns = training_rows(spec, repeat_n(1, 100)).columns;
+            assert_answered(spec, EncodedShard { columns, ..training_rows(spec, 0..100) });
+        },
+    );
+}
