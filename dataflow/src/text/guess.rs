@@ -1,5 +1,6 @@
 //! Types of columns of text: the narrowest that all values of all files have.
 
+mod likeness;
 mod spelling;
 mod together;
 
@@ -11,6 +12,7 @@ use sheaf_job::{CsvOptions, DateOrder};
 
 use super::value::{meant, moment, signs, whole};
 use crate::types;
+use likeness::{is_sum, looks_like};
 use spelling::{is_code, is_far, is_fraction, plain_date, plain_float, plain_int, plain_timestamp};
 pub(super) use together::{settled, taken_for_thousands};
 
@@ -54,6 +56,10 @@ pub(crate) struct Guess {
     neither: Option<String>,
     /// Words for "missing" in place of values.
     pub(super) missing: u64,
+    /// Every field begins with a blank.
+    padded: bool,
+    /// The last field, once there is one, if it names a sum.
+    sum: Option<Option<String>>,
 }
 
 /// Numbers with commas of one meaning.
@@ -101,6 +107,8 @@ impl Default for Guess {
             times: 0,
             neither: None,
             missing: 0,
+            padded: true,
+            sum: None,
         }
     }
 }
@@ -108,6 +116,10 @@ impl Default for Guess {
 impl Guess {
     /// Takes in the values of a batch; nulls say nothing.
     pub(crate) fn see_all(&mut self, values: &StringArray, options: &CsvOptions) {
+        self.padded = self.padded && values.iter().flatten().all(|value| value.starts_with(' '));
+        if let Some(last) = values.iter().flatten().next_back() {
+            self.sum = Some(is_sum(last).then(|| last.to_owned()));
+        }
         let mut only_fractions = options.lenient && self.only_fractions();
         for value in values.iter().flatten() {
             if only_fractions && is_fraction(value) {
@@ -165,6 +177,8 @@ impl Guess {
             times: self.times + next.times,
             neither: self.neither.take().or(next.neither),
             missing: self.missing + next.missing,
+            padded: self.padded && next.padded,
+            sum: next.sum.or(self.sum.take()),
         };
     }
 
@@ -307,6 +321,16 @@ impl Guess {
 
     /// What to say of a column of text that was probably meant otherwise.
     pub(super) fn warning(&self, column: &str) -> Option<String> {
+        let sum = self.sum.as_ref().and_then(Option::as_ref).map(|word| {
+            format!("column `{column}` ends with `{word}`: if that row sums up the others, write WHERE \"{column}\" IS DISTINCT FROM '{word}' in the query")
+        });
+        let padded = (self.seen && self.padded).then(|| {
+            format!("every text of column `{column}` begins with a blank: trim(\"{column}\") in the query takes it away")
+        });
+        self.other_type(column).or(sum).or(padded)
+    }
+
+    fn other_type(&self, column: &str) -> Option<String> {
         let shown = self.example.as_deref().unwrap_or_default();
         let subject = format!("column `{column}` is text");
         if self.float && self.long && !self.fraction {
@@ -354,34 +378,6 @@ fn mostly(of_kind: u64, others: u64, example: Option<&str>) -> Option<(f64, &str
     (others > 0 && (share >= MOSTLY || is_one)).then_some((percent, example?))
 }
 
-/// What turns a text into the number or the time that it probably is.
-fn looks_like(value: &str, column: &str) -> Option<String> {
-    const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-    const SIGNS: [char; 8] = ['$', '€', '£', '¥', '₹', '%', '‰', '°'];
-    let number = value.trim_matches(|c: char| SIGNS.contains(&c) || c.is_whitespace());
-    if number.len() < value.trim().len() && plain_float(&number.replace(',', "")) {
-        let sign = value.chars().find(|c| SIGNS.contains(c))?;
-        let mut plain = format!("replace(\"{column}\", '{sign}', '')");
-        if number.contains(',') {
-            plain = format!("replace({plain}, ',', '')");
-        }
-        return Some(format!("if it is meant as a number, write CAST({plain} AS DOUBLE) in the query"));
-    }
-    let lower = value.to_ascii_lowercase();
-    let words: Vec<&str> = lower.split(|c: char| !c.is_ascii_alphabetic()).filter(|word| !word.is_empty()).collect();
-    let month = words.iter().any(|word| MONTHS.iter().any(|month| word.starts_with(month) && word.len() <= 9));
-    let is_date = month && words.len() <= 3 && lower.bytes().filter(u8::is_ascii_digit).count() >= 3;
-    // `%b` also takes whole names.
-    let formats = ["%d %b %Y", "%d-%b-%Y", "%d/%b/%Y", "%d. %b %Y", "%d%b%Y", "%b %d, %Y", "%b %d %Y", "%Y-%b-%d", "%d %b, %Y"];
-    let fits = |format: &&&str| chrono::NaiveDate::parse_from_str(value.trim(), format).is_ok();
-    is_date.then(|| match formats.iter().find(fits) {
-        Some(format) => format!("if it is meant as a date, write to_date(\"{column}\", '{format}') in the query"),
-        None => format!(
-            "if it is meant as a time, write to_timestamp(\"{column}\", FORMAT) in the query, with signs such as %d %b %Y %H:%M"
-        ),
-    })
-}
-
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
@@ -397,6 +393,17 @@ mod tests {
         assert!(guess.warning("id").unwrap().contains("are numbers: `Total` is none"));
         let (guess, _) = seen(&["2026-01-01", "2026-01-02", "soon", "later"], true);
         assert_eq!(guess.warning("day"), None, "a column of words");
+    }
+
+    #[test]
+    fn texts_that_were_probably_not_meant_so_are_told_of() {
+        let told = |values: &[&str]| seen(values, true).0.warning("c").unwrap_or_default();
+        assert!(told(&["north", "south", "Total"]).contains("ends with `Total`"));
+        assert!(told(&[" north", " south"]).contains("begins with a blank"));
+        for number in ["2\u{a0}944", "39.1 mm"] {
+            assert!(told(&[number]).contains("if it is meant as a number"), "{number}");
+        }
+        assert_eq!(told(&["12 Elm", "total", " partial"]), "");
     }
 
     /// Where a pass is cut into parts changes nothing that anybody asks.

@@ -1,0 +1,48 @@
+//! What a text was probably meant as. It stays as it is: this is for warnings.
+
+use super::spelling::plain_float;
+
+/// Whether it is what spreadsheets write before a row of sums.
+pub(super) fn is_sum(value: &str) -> bool {
+    const WORDS: [&str; 8] = ["total", "totals", "grand total", "sum", "summe", "gesamt", "totale", "totaal"];
+    WORDS.iter().any(|word| word.eq_ignore_ascii_case(value.trim().trim_end_matches(':')))
+}
+
+/// `2 944`, or `39.1 mm`.
+fn is_spaced_number(value: &str) -> bool {
+    let Some((number, rest)) = value.split_once(' ').filter(|(number, _)| plain_float(number)) else { return false };
+    let is_group = number.len() <= 4 && rest.len() == 3 && rest.bytes().all(|b| b.is_ascii_digit());
+    is_group || (rest.len() <= 3 && rest.starts_with(char::is_lowercase) && rest.chars().all(char::is_alphabetic))
+}
+
+/// What turns a text into the number or the time that it probably is.
+pub(super) fn looks_like(value: &str, column: &str) -> Option<String> {
+    const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+    const SIGNS: [char; 8] = ['$', '€', '£', '¥', '₹', '%', '‰', '°'];
+    let number = value.trim_matches(|c: char| SIGNS.contains(&c) || c.is_whitespace());
+    if number.len() < value.trim().len() && plain_float(&number.replace(',', "")) {
+        let sign = value.chars().find(|c| SIGNS.contains(c))?;
+        let mut plain = format!("replace(\"{column}\", '{sign}', '')");
+        if number.contains(',') {
+            plain = format!("replace({plain}, ',', '')");
+        }
+        return Some(format!("if it is meant as a number, write CAST({plain} AS DOUBLE) in the query"));
+    }
+    if is_spaced_number(value) {
+        let plain = format!("regexp_replace(\"{column}\", '[^0-9.-]', '', 'g')");
+        return Some(format!("if it is meant as a number, write CAST({plain} AS DOUBLE) in the query"));
+    }
+    let lower = value.to_ascii_lowercase();
+    let words: Vec<&str> = lower.split(|c: char| !c.is_ascii_alphabetic()).filter(|word| !word.is_empty()).collect();
+    let month = words.iter().any(|word| MONTHS.iter().any(|month| word.starts_with(month) && word.len() <= 9));
+    let is_date = month && words.len() <= 3 && lower.bytes().filter(u8::is_ascii_digit).count() >= 3;
+    // `%b` also takes whole names.
+    let formats = ["%d %b %Y", "%d-%b-%Y", "%d/%b/%Y", "%d. %b %Y", "%d%b%Y", "%b %d, %Y", "%b %d %Y", "%Y-%b-%d", "%d %b, %Y"];
+    let fits = |format: &&&str| chrono::NaiveDate::parse_from_str(value.trim(), format).is_ok();
+    is_date.then(|| match formats.iter().find(fits) {
+        Some(format) => format!("if it is meant as a date, write to_date(\"{column}\", '{format}') in the query"),
+        None => format!(
+            "if it is meant as a time, write to_timestamp(\"{column}\", FORMAT) in the query, with signs such as %d %b %Y %H:%M"
+        ),
+    })
+}
