@@ -13,6 +13,7 @@ use sheaf_dataflow::{optimizer, types};
 
 use super::codec::Codec;
 use super::joins;
+use super::settled::Settled;
 
 /// Largest message between scheduler, executors and whoever reads results, bytes.
 pub(super) const MAX_MESSAGE_BYTES: usize = 128 << 20;
@@ -112,7 +113,7 @@ pub(super) fn state(stores: &Stores, config: SessionConfig, now_ns: i64) -> Sess
     SessionStateBuilder::new_from_existing(stores.session(now_ns).state())
         .with_config(config)
         .with_optimizer_rules(optimizer::exact(ballista_core::optimizer::ballista_default_optimizer_rules()))
-        .with_physical_optimizer_rules(joins::distributed_rules())
+        .with_physical_optimizer_rules(vec![Arc::new(Settled(joins::distributed_rules()))])
         .build()
 }
 

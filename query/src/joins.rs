@@ -76,11 +76,15 @@ impl PhysicalOptimizerRule for ChooseJoins {
 /// Whether every task may have the built side whole: only rows of the other side then decide what comes out, and it is
 /// small. The scheduler would cut the join otherwise, too, but exchange rows for it that lie right already.
 fn spreads(join: &HashJoinExec, whole: usize) -> Result<bool> {
-    let probe_decides = matches!(
+    Ok(probe_decides(join) && (1..whole).contains(&whole_bytes(join.left().as_ref())?))
+}
+
+/// Whether no row of the built side comes out for the lack of a partner, or once for many.
+pub(super) fn probe_decides(join: &HashJoinExec) -> bool {
+    matches!(
         join.join_type(),
         JoinType::Inner | JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark
-    );
-    Ok(probe_decides && (1..whole).contains(&whole_bytes(join.left().as_ref())?))
+    )
 }
 
 /// Bytes of a side that every task would have: the largest of the guesses that there are; 0: nobody knows. When the

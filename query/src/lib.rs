@@ -43,6 +43,7 @@ mod runs;
 mod scheduler;
 mod select;
 mod serving;
+mod settled;
 mod shards;
 mod sight;
 mod stage;

@@ -1,0 +1,85 @@
+//! The scheduler has the last word on a join whose built side every task was to have whole: unless it can tell that this side is small,
+//! it exchanges both sides, and plans nothing above anew. A sort that counted on one partition then reads the first of several. So a plan
+//! that counts on what the scheduler would take away is made again with joins that sort, which it leaves alone.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::TreeNode;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::statistics::StatisticsContext;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning, StatisticsArgs};
+use sheaf_dataflow::physical::{QuerySettings, Rules};
+
+use super::joins::probe_decides;
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// Most bytes that the scheduler takes a value to have.
+const VALUE_BYTES: usize = 32;
+
+/// All rules, and all once more if need be.
+#[derive(Debug)]
+pub(super) struct Settled(pub(super) Rules);
+
+impl PhysicalOptimizerRule for Settled {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+        let with = |config: &ConfigOptions| self.0.iter().try_fold(Arc::clone(&plan), |plan, rule| rule.optimize(plan, config));
+        let planned = with(config)?;
+        if !loses_order(&planned, true) && !planned.exists(|node| Ok(loses_places(node, config) || loses_constants(node)?))? {
+            return Ok(planned);
+        }
+        let mut sorting = config.clone();
+        if let Some(settings) = sorting.extensions.get_mut::<QuerySettings>() {
+            settings.build_bytes = 0;
+        }
+        with(&sorting)
+    }
+
+    fn name(&self) -> &str {
+        "settled"
+    }
+
+    fn schema_check(&self) -> bool {
+        self.0.iter().all(|rule| rule.schema_check())
+    }
+}
+
+fn collecting(node: &Plan) -> Option<&HashJoinExec> {
+    node.downcast_ref::<HashJoinExec>().filter(|join| *join.partition_mode() == PartitionMode::CollectLeft && !join.null_aware)
+}
+
+/// Whether an order that is `needed`, here or below, comes through a hash join: its sides may change places once their sizes are known.
+fn loses_order(node: &Plan, needed: bool) -> bool {
+    let passes = needed && node.output_ordering().is_some() && !node.is::<SortExec>();
+    let mut inputs = node.children().into_iter().zip(node.required_input_ordering());
+    (passes && node.is::<HashJoinExec>()) || inputs.any(|(input, order)| loses_order(input, passes || order.is_some()))
+}
+
+/// Whether it is a join that may be exchanged after all, and whose rows are said to lie in certain partitions.
+fn loses_places(node: &Plan, config: &ConfigOptions) -> bool {
+    let Some(join) = collecting(node) else { return false };
+    let parts = node.output_partitioning();
+    let is_placed =
+        config.execution.target_partitions > 1 && (parts.partition_count() == 1 || matches!(parts, Partitioning::Hash(..)));
+    let is_small = || bytes(join.left()).is_some_and(|bytes| bytes < config.optimizer.hash_join_single_partition_threshold);
+    is_placed && !(probe_decides(join) && is_small())
+}
+
+/// Whether it is a window that may lack a sort for what is constant in such a join: no stage knows that of rows from another.
+fn loses_constants(node: &Plan) -> Result<bool> {
+    let has_constants = |node: &Plan| !node.equivalence_properties().constants().is_empty();
+    let is_window = node.is::<WindowAggExec>() || node.is::<BoundedWindowAggExec>();
+    Ok(is_window && node.exists(|below| Ok(collecting(below).is_some() && has_constants(below)))?)
+}
+
+/// No less than the scheduler's guess of a side's bytes; `None` where it has none.
+fn bytes(side: &Plan) -> Option<usize> {
+    let known = StatisticsContext::new().compute(side.as_ref(), &StatisticsArgs::new()).ok()?;
+    let [bytes, rows] = [&known.total_byte_size, &known.num_rows].map(|n| n.get_value().copied().filter(|n| *n > 0));
+    bytes.or(rows.map(|rows| rows.saturating_mul(VALUE_BYTES * side.schema().fields().len().max(1))))
+}
