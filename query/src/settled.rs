@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::TreeNode;
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
+use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning, StatisticsArgs};
-use sheaf_dataflow::physical::{QuerySettings, Rules};
+use sheaf_dataflow::physical::{QuerySettings, Rules, WholeExec};
 
 use super::joins::probe_decides;
 
@@ -31,13 +32,13 @@ impl PhysicalOptimizerRule for Settled {
         let with = |config: &ConfigOptions| self.0.iter().try_fold(Arc::clone(&plan), |plan, rule| rule.optimize(plan, config));
         let planned = with(config)?;
         if !loses_order(&planned, true) && !planned.exists(|node| Ok(loses_places(node, config) || loses_constants(node)?))? {
-            return Ok(planned);
+            return apart(planned);
         }
         let mut sorting = config.clone();
         if let Some(settings) = sorting.extensions.get_mut::<QuerySettings>() {
             settings.build_bytes = 0;
         }
-        with(&sorting)
+        apart(with(&sorting)?)
     }
 
     fn name(&self) -> &str {
@@ -47,6 +48,17 @@ impl PhysicalOptimizerRule for Settled {
     fn schema_check(&self) -> bool {
         self.0.iter().all(|rule| rule.schema_check())
     }
+}
+
+/// Gives a stage of its own to each branch of a union that joins without keys in one partition. The sides of such a join may change
+/// places later, too, and every task of the union would then run the branch.
+fn apart(plan: Plan) -> Result<Plan> {
+    let branch = |branch: Plan| {
+        let swaps = branch.output_partitioning().partition_count() == 1
+            && branch.exists(|node| Ok(node.is::<NestedLoopJoinExec>() || node.is::<CrossJoinExec>()))?;
+        Ok(if swaps { Transformed::yes(Arc::new(WholeExec::new(branch, None)) as Plan) } else { Transformed::no(branch) })
+    };
+    Ok(plan.transform_up(|node| if node.is::<UnionExec>() { node.map_children(branch) } else { Ok(Transformed::no(node)) })?.data)
 }
 
 fn collecting(node: &Plan) -> Option<&HashJoinExec> {

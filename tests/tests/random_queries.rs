@@ -16,10 +16,10 @@ fn random_statements_have_one_answer() {
     report.verdict().unwrap();
 }
 
-/// The scheduler exchanged or swapped these joins below sorts and windows: rows or their order were lost, or the query ended.
+/// The scheduler exchanged or swapped these joins below sorts, windows and unions: rows were lost, repeated or out of order.
 #[test]
 fn joins_that_the_scheduler_would_plan_anew_keep_their_rows() {
-    for (first, workers) in [(355, 2), (142, 1), (396, 1), (444, 1), (1059, 1)] {
+    for (first, workers) in [(355, 2), (142, 1), (396, 1), (444, 1), (1059, 1), (2000, 2)] {
         let program = PathBuf::from(env!("CARGO_BIN_EXE_sheaf-under-test"));
         let shapes = vec![Shape { workers, threads: 1, memory: "4GiB".into() }];
         gate::run(&Options { program, seed: 51, first, count: 1, shapes, spread: false, reduced: 0 }).verdict().unwrap();
