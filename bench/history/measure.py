@@ -3,7 +3,9 @@
     pip install duckdb==2.0.1 polars==2.2.0
     python measure.py PROGRAM [FOLDER]
 
-Prints CPU seconds of all processes and wall time, the best of three runs, and whether the counts are the same.
+Prints CPU seconds of all processes and wall time, the best of three runs, and whether all nine features are the same.
+All three read and write the same rows. The peers run in this process, which is started and warm. Our time includes starting a
+coordinator and a worker, and what every job does: canonical shards and a profile of the rows.
 """
 
 import pathlib
@@ -79,6 +81,20 @@ def measure(name: str, work: Callable[[], object], whose: int) -> None:
     print(f"{name:8} {best[0]:6.2f} CPU s {best[1]:6.2f} s")
 
 
+def different(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection, peer: str) -> int:
+    """Rows that one side lacks or has otherwise. Counts and sums of no events are null for some and 0 for others."""
+    conditions = ["o.as_of IS NULL", "p.as_of IS NULL"]
+    for days in DAYS:
+        conditions += [
+            f"o.events_count_{days}d IS DISTINCT FROM coalesce(p.count_{days}, 0)",
+            f"abs(coalesce(o.events_sum_minutes_{days}d, 0) - coalesce(p.sum_{days}, 0)) > 1e-6",
+            f"o.events_max_minutes_{days}d IS DISTINCT FROM p.max_{days}",
+        ]
+    query = f"""SELECT count(*) FROM read_parquet('{folder}/ours/*.parquet') o FULL JOIN '{folder}/{peer}.parquet' p
+        ON o.customer_id = p.customer_id AND o.as_of = p.as_of WHERE {" OR ".join(conditions)}"""
+    return int(connection.execute(query).fetchall()[0][0])
+
+
 def main() -> None:
     """Measures all three."""
     program = str(pathlib.Path(sys.argv[1]).resolve())
@@ -90,10 +106,8 @@ def main() -> None:
     measure("duckdb", lambda: with_duckdb(folder, connection), resource.RUSAGE_SELF)
     measure("polars", lambda: with_polars(folder), resource.RUSAGE_SELF)
     measure("sheaf", lambda: subprocess.run(run, cwd=folder, check=True, capture_output=True), resource.RUSAGE_CHILDREN)
-    different = f"""SELECT count(*) FROM read_parquet('{folder}/ours/*.parquet') o JOIN '{folder}/duckdb.parquet' d
-        ON o.customer_id = d.customer_id AND o.as_of = d.as_of
-        WHERE o.events_count_30d <> d.count_30 OR abs(o.events_sum_minutes_90d - d.sum_90) > 1e-6"""
-    print("rows that differ:", connection.execute(different).fetchall()[0][0])
+    for peer in ["duckdb", "polars"]:
+        print(f"rows that differ from {peer}:", different(folder, connection, peer))
 
 
 if __name__ == "__main__":

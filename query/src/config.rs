@@ -26,6 +26,11 @@ const EXCHANGE_BYTES: usize = 32 << 20;
 /// beside what is counted matters.
 const AMPLE_BYTES: usize = 256 << 20;
 
+/// How exchanged rows are packed.
+const CODEC: &str = "ballista.shuffle.compression.codec";
+/// Size of a query's files from which on its copies are packed, bytes.
+const PACKED_BYTES: u64 = 16 << 20;
+
 /// How a query is run.
 #[derive(Debug, Clone)]
 pub(super) struct Tuning {
@@ -77,8 +82,8 @@ pub(super) fn of(tuning: &Tuning) -> SessionConfig {
         .ballista_restricted_configuration()
         .with_batch_size(batch_rows(tuning.task_bytes))
         .set_bool("datafusion.optimizer.prefer_hash_join", hash_joins)
-        // Packing costs more than a machine's own disk and a fast network do; what is copied to a store is packed.
-        .set_str("ballista.shuffle.compression.codec", if tuning.copies.is_some() { "lz4" } else { "none" })
+        // Packing costs more than a machine's own disk and a fast network do.
+        .set_str(CODEC, "none")
         .with_ballista_broadcast_join_threshold_bytes(broadcast)
         .set_usize("datafusion.optimizer.hash_join_single_partition_threshold", broadcast);
     config.options_mut().execution.sort_spill_reservation_bytes = (tuning.task_bytes / 32).clamp(256 << 10, 10 << 20);
@@ -91,6 +96,11 @@ pub(super) fn of(tuning: &Tuning) -> SessionConfig {
         settings.build_bytes = if hash_joins { tuning.task_bytes / 4 } else { 0 };
     }
     config
+}
+
+/// The same where exchanged rows are copied to a store: they are packed unless the query reads few `bytes`.
+pub(super) fn packed(tuning: &Tuning, bytes: u64) -> SessionConfig {
+    of(tuning).set_str(CODEC, if bytes >= PACKED_BYTES { "lz4" } else { "none" })
 }
 
 /// Rows of a batch that is exchanged: fewer batches cost less.

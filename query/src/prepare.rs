@@ -102,7 +102,7 @@ impl Queries {
         };
         let general = planned.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
         let (context, rows) = loop {
-            let state = config::state(&self.stores, config::of(&tuning), general.now_ns());
+            let state = config::state(&self.stores, config::packed(&tuning, snapshot_bytes(&planned.dataset)), general.now_ns());
             let context = SessionContext::new_with_state(state);
             let logical = general.plan(&context, &self.stores, &planned.dataset).await?;
             let rows = context.state().create_physical_plan(&logical).await.map_err(|e| failure(&e))?;
@@ -160,11 +160,15 @@ pub(super) fn task_bytes(members: &[Member]) -> usize {
     members.iter().map(share).min().unwrap_or_default().max(1 << 20) as usize
 }
 
+fn snapshot_bytes(dataset: &Dataset) -> u64 {
+    let Source::Query(tables) = &dataset.source else { return 0 };
+    tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size))
+}
+
 /// Bits that say the bucket; they depend on the snapshot alone.
 fn bits(dataset: &Dataset) -> u32 {
-    let Source::Query(tables) = &dataset.source else { return 0 };
-    let bytes = tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
-    bytes.div_ceil(BUCKET_BYTES).clamp(FEWEST, MOST).next_power_of_two().trailing_zeros()
+    let Source::Query(_) = &dataset.source else { return 0 };
+    snapshot_bytes(dataset).div_ceil(BUCKET_BYTES).clamp(FEWEST, MOST).next_power_of_two().trailing_zeros()
 }
 
 fn writing(

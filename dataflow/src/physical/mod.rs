@@ -5,6 +5,7 @@ mod nullable;
 mod quick;
 mod settings;
 mod shielded;
+mod shifted;
 mod sliding;
 pub mod unary;
 mod whole;

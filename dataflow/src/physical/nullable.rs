@@ -1,25 +1,38 @@
-//! What is the same in every row of one side of an outer join is not behind it: rows without a partner have nulls there.
-//! DataFusion 55 takes it for constant all the same, and leaves out a sort by it.
+//! Of the rows of some operators DataFusion 55 claims what does not hold, and leaves out or shortens a sort for it. Such claims end
+//! right above the operator, and no sort is pushed into it.
+//!
+//! | operator | what goes wrong | what is known above it |
+//! |---|---|---|
+//! | outer join | a constant of one side stays one, though rows without a partner have nulls | order, equal columns |
+//! | grouping sets | the same, though sets without the column have nulls | nothing |
+//! | union | what is constant in each branch is not sorted by; the order of sorted branches is not found again | nothing |
+//! | aggregate over a window | counts and extremes are said to rise or fall, whatever the frame, partitions and nulls | what was known below |
 
 use std::fmt;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{JoinType, Result};
+use datafusion::common::{JoinType, Result, Statistics};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::window::StandardWindowExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties};
+use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
+use datafusion::physical_plan::{
+    ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties, StatisticsArgs,
+};
 
 use super::PLANS_EXCHANGES;
 use crate::unary;
 
 type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-/// The rule that plans sorts, told of outer joins what holds behind them. Others stay as they are.
+/// The rule that plans sorts, told of these operators what holds behind them. Others stay as they are.
 pub(super) fn beyond_joins(rule: Rule) -> Rule {
     if rule.name() == PLANS_EXCHANGES { Arc::new(BeyondJoins(rule)) } else { rule }
 }
@@ -30,12 +43,14 @@ struct BeyondJoins(Rule);
 impl PhysicalOptimizerRule for BeyondJoins {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let marked = plan.transform_up(|node| {
-            // A stage is planned once more, and its joins are marked already.
+            // A stage is planned once more, and its operators are marked already.
             let node = match node.downcast_ref::<BeyondExec>() {
                 Some(marked) if marked.input.is::<BeyondExec>() => Arc::clone(&marked.input),
                 _ => node,
             };
-            let claims = adds_nulls(node.as_ref()) && !node.equivalence_properties().constants().is_empty();
+            let claims = mixes_rows(node.as_ref())
+                || aggregates_frames(node.as_ref())
+                || (adds_nulls(node.as_ref()) && !node.equivalence_properties().constants().is_empty());
             Ok(Transformed::yes(if claims { Arc::new(BeyondExec::new(node)?) } else { node }))
         })?;
         self.0.optimize(marked.data, config)
@@ -57,7 +72,45 @@ fn adds_nulls(node: &dyn ExecutionPlan) -> bool {
     matches!(kind, Some(JoinType::Left | JoinType::Right | JoinType::Full))
 }
 
-/// Stands above an outer join and knows of no constants. It stays, and travels: a sort that runs looks at them, too.
+fn mixes_rows(node: &dyn ExecutionPlan) -> bool {
+    let has_sets = node.downcast_ref::<AggregateExec>().is_some_and(|groups| groups.group_expr().has_grouping_set());
+    has_sets || node.is::<UnionExec>() || node.is::<InterleaveExec>()
+}
+
+fn aggregates_frames(node: &dyn ExecutionPlan) -> bool {
+    let whole = node.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr);
+    let calls = whole.or_else(|| node.downcast_ref::<BoundedWindowAggExec>().map(BoundedWindowAggExec::window_expr));
+    calls.is_some_and(|calls| calls.iter().any(|call| !call.as_any().is::<StandardWindowExpr>()))
+}
+
+/// What holds of the rows of a window operator.
+pub(super) fn beyond_window(window: &Arc<dyn ExecutionPlan>) -> Result<Arc<PlanProperties>> {
+    Ok(if aggregates_frames(window.as_ref()) { knowing(window, known_below(window)?) } else { Arc::clone(window.properties()) })
+}
+
+fn known_below(window: &Arc<dyn ExecutionPlan>) -> Result<EquivalenceProperties> {
+    let nothing = EquivalenceProperties::new(window.schema());
+    window.children().into_iter().try_fold(nothing, |known, input| known.extend(input.equivalence_properties().clone()))
+}
+
+fn without_constants(input: &Arc<dyn ExecutionPlan>) -> Result<EquivalenceProperties> {
+    let mut known = EquivalenceProperties::new_with_orderings(input.schema(), input.output_ordering().cloned());
+    for class in input.equivalence_properties().eq_group().iter() {
+        // Columns of one side are null together.
+        let columns: Vec<_> = class.iter().filter(|expr| expr.is::<Column>()).collect();
+        for pair in columns.windows(2) {
+            known.add_equal_conditions(Arc::clone(pair[0]), Arc::clone(pair[1]))?;
+        }
+    }
+    Ok(known)
+}
+
+fn knowing(node: &Arc<dyn ExecutionPlan>, known: EquivalenceProperties) -> Arc<PlanProperties> {
+    let now = node.properties();
+    Arc::new(PlanProperties::new(known, now.partitioning.clone(), now.emission_type, now.boundedness))
+}
+
+/// Stands above an operator that claims too much of its rows. It stays, and travels: a sort that runs looks at claims, too.
 #[derive(Debug)]
 pub struct BeyondExec {
     input: Arc<dyn ExecutionPlan>,
@@ -65,19 +118,16 @@ pub struct BeyondExec {
 }
 
 impl BeyondExec {
-    /// Above `input`, an outer join.
+    /// Above `input`: an outer join, grouping sets, a union or a window.
     pub fn new(input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        let mut known = EquivalenceProperties::new_with_orderings(input.schema(), input.output_ordering().cloned());
-        for class in input.equivalence_properties().eq_group().iter() {
-            // Columns of one side are null together.
-            let columns: Vec<_> = class.iter().filter(|expr| expr.is::<Column>()).collect();
-            for pair in columns.windows(2) {
-                known.add_equal_conditions(Arc::clone(pair[0]), Arc::clone(pair[1]))?;
-            }
-        }
-        let now = input.properties();
-        let properties = PlanProperties::new(known, now.partitioning.clone(), now.emission_type, now.boundedness);
-        Ok(Self { input, properties: Arc::new(properties) })
+        let known = if mixes_rows(input.as_ref()) {
+            EquivalenceProperties::new(input.schema())
+        } else if aggregates_frames(input.as_ref()) {
+            known_below(&input)?
+        } else {
+            without_constants(&input)?
+        };
+        Ok(Self { properties: knowing(&input, known), input })
     }
 
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
@@ -99,8 +149,17 @@ impl ExecutionPlan for BeyondExec {
     }
 
     fn maintains_input_order(&self) -> Vec<bool> {
-        // Else a sort would be pushed below it, where the constants are.
+        // Else a sort would be pushed below it, where the claims are.
         vec![false]
+    }
+
+    fn child_stats_requests(&self, partition: Option<usize>) -> Vec<ChildStats> {
+        vec![ChildStats::At(partition)]
+    }
+
+    /// Sizes, which joins are chosen by. Of exact bounds a filter would make constants again.
+    fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        Ok(Arc::new(Statistics::clone(&inputs[0]).to_inexact()))
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

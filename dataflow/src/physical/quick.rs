@@ -10,6 +10,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coalesce_batches::CoalesceBatchesExec;
 use datafusion::physical_plan::joins::CrossJoinExec;
 
+use super::shifted::shifted;
 use super::sliding::{narrowed, slid};
 
 /// Rows that a batch behind a cross join has, at least.
@@ -24,6 +25,8 @@ pub fn quick(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         };
         Ok(quicker.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;
+    // Afterwards: filters find their windows through projections as they were planned.
+    let quicker = quicker.data.transform_up(|node| Ok(shifted(&node).map_or_else(|| Transformed::no(node), Transformed::yes)))?;
     Ok(quicker.data)
 }
 

@@ -3,6 +3,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, UInt64Array, new_null_array};
@@ -119,6 +120,10 @@ trait Roll {
     fn add(&mut self, row: usize);
     fn leave(&mut self, row: usize);
     fn value(&self) -> Self::Value;
+
+    fn add_all(&mut self, rows: Range<usize>) {
+        rows.for_each(|row| self.add(row));
+    }
 }
 
 /// The values of all spans. Rows count from `base`.
@@ -134,7 +139,9 @@ fn roll<R: Roll>(spans: &[Span], base: usize, at: &mut Span, mut rolling: R) -> 
             *at = Span { from: span.from, to: span.from };
         }
         (at.from..span.from).for_each(|row| rolling.leave(row - base));
-        (at.to..span.to).for_each(|row| rolling.add(row - base));
+        if at.to < span.to {
+            rolling.add_all(at.to - base..span.to - base);
+        }
         *at = *span;
         out.push(rolling.value());
     }
@@ -177,6 +184,8 @@ impl<F: Fn(&mut CameTo, usize, bool), V: Fn(&CameTo) -> T, T: Copy> Roll for Add
 
 struct Best<'a, B: Fn(usize, usize) -> bool> {
     line: &'a mut VecDeque<usize>,
+    /// Room for rows on their way into the line.
+    later: Vec<usize>,
     nulls: Option<&'a NullBuffer>,
     /// Rows are never left behind.
     grows: bool,
@@ -201,6 +210,24 @@ impl<B: Fn(usize, usize) -> bool> Roll for Best<'_, B> {
         if !self.grows || self.line.is_empty() {
             self.line.push_back(row);
         }
+    }
+
+    /// From the last row back: only the few that no later one beats get into the line.
+    fn add_all(&mut self, rows: Range<usize>) {
+        let nulls = self.nulls;
+        let mut rows = rows.rev().filter(|row| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
+        let Some(mut best) = rows.next() else { return };
+        for row in rows {
+            if !(self.beats)(best, row) {
+                self.later.push(best);
+                best = row;
+            }
+        }
+        self.add(best);
+        if !self.grows {
+            self.line.extend(self.later.iter().rev());
+        }
+        self.later.clear();
     }
 
     fn leave(&mut self, row: usize) {
@@ -330,16 +357,20 @@ impl Call {
         let shifted: Vec<Span> = spans.iter().map(|span| Span { from: span.from + 1, to: span.to + 1 }).collect();
         *span = Span { from: span.from + 1, to: span.to + 1 };
         let (keys, least) = (Keys::of(&all)?, self.function == Function::Least);
-        let nulls = nulls.as_ref();
+        let (nulls, later) = (nulls.as_ref(), Vec::new());
         let found = match &keys {
             Keys::Numbers(keys) if least => {
-                roll(&shifted, base, span, Best { line, nulls, grows, beats: |a, b| keys[a] <= keys[b] })
+                roll(&shifted, base, span, Best { line, later, nulls, grows, beats: |a, b| keys[a] <= keys[b] })
             }
-            Keys::Numbers(keys) => roll(&shifted, base, span, Best { line, nulls, grows, beats: |a, b| keys[a] >= keys[b] }),
+            Keys::Numbers(keys) => {
+                roll(&shifted, base, span, Best { line, later, nulls, grows, beats: |a, b| keys[a] >= keys[b] })
+            }
             Keys::Rows(keys) if least => {
-                roll(&shifted, base, span, Best { line, nulls, grows, beats: |a, b| keys.row(a) <= keys.row(b) })
+                roll(&shifted, base, span, Best { line, later, nulls, grows, beats: |a, b| keys.row(a) <= keys.row(b) })
             }
-            Keys::Rows(keys) => roll(&shifted, base, span, Best { line, nulls, grows, beats: |a, b| keys.row(a) >= keys.row(b) }),
+            Keys::Rows(keys) => {
+                roll(&shifted, base, span, Best { line, later, nulls, grows, beats: |a, b| keys.row(a) >= keys.row(b) })
+            }
         };
         *span = Span { from: span.from - 1, to: span.to - 1 };
         if let (true, Some(first)) = (grows, line.front_mut()) {

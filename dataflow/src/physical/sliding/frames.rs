@@ -39,12 +39,32 @@ impl Order {
             _ => cast(column, &DataType::Int64)?,
         };
         let whole = whole.as_primitive::<Int64Type>();
-        let nowhere = if self.nulls_first { i64::MIN } else { i64::MAX };
+        let nowhere = self.nowhere();
         let at = match whole.null_count() {
             0 => whole.values().to_vec(),
             _ => whole.iter().map(|at| at.unwrap_or(nowhere)).collect(),
         };
         Ok(Places { at, nowhere })
+    }
+
+    /// Places that are known.
+    pub(super) fn at(&self, at: Vec<i64>) -> Places {
+        Places { at, nowhere: self.nowhere() }
+    }
+
+    fn nowhere(&self) -> i64 {
+        if self.nulls_first { i64::MIN } else { i64::MAX }
+    }
+
+    /// Whether no value stands where nulls do: then places are in the order of values.
+    pub(super) fn tells_apart(&self, column: &ArrayRef) -> Result<bool> {
+        let places = self.places(column)?;
+        Ok(places.at.iter().filter(|at| **at == places.nowhere).count() == column.null_count())
+    }
+
+    /// Whether a sort by this gives the order.
+    pub(super) fn is(&self, by: &PhysicalSortExpr) -> bool {
+        by.expr.as_ref() == self.expr.as_ref() && !by.options.descending && by.options.nulls_first == self.nulls_first
     }
 
     /// A distance on the axis.
@@ -141,7 +161,12 @@ pub(super) struct Block<'a> {
 impl Block<'_> {
     /// Frames of the wanted rows; `span` is that of the row before the known ones, and becomes that of their last.
     pub(super) fn spans(&self, frame: Frame, span: &mut Span) -> Vec<Span> {
-        let mut out = Vec::with_capacity(self.wanted.map_or(self.known.len(), BooleanArray::true_count));
+        let wanted: Vec<usize> = match self.wanted {
+            Some(wanted) => wanted.values().set_indices().map(|row| self.known.start + row).collect(),
+            None => self.known.clone().collect(),
+        };
+        let mut out = Vec::with_capacity(wanted.len());
+        let mut wanted = wanted.into_iter().peekable();
         for partition in self.partitions {
             let rows = partition.start.max(self.known.start)..partition.end.min(self.known.end);
             if rows.is_empty() {
@@ -152,7 +177,7 @@ impl Block<'_> {
             if !goes_on {
                 *span = Span { from: began, to: began };
             }
-            for row in rows.filter(|row| self.wanted.is_none_or(|wanted| wanted.value(row - self.known.start))) {
+            while let Some(row) = wanted.next_if(|row| *row < rows.end) {
                 self.advance(frame, (row, began, self.base + partition.end), span);
                 out.push(Span { from: span.from.min(span.to), to: span.to });
             }

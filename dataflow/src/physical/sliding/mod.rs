@@ -4,7 +4,9 @@
 
 mod calls;
 mod frames;
+mod gathered;
 mod stream;
+mod swept;
 #[cfg(test)]
 mod tests;
 
@@ -24,12 +26,20 @@ use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, InputOrderMode, PlanProperties, ReplaceChildrenOptions,
 };
 
+use super::nullable::{BeyondExec, beyond_window};
 use crate::unary;
 use calls::Call;
 use frames::{Frame, Order};
 
 /// The same window computed column by column, where it can be.
 pub(super) fn slid(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
+    // Ours claims nothing that has to be taken back, and filters look for it right below them.
+    if let [input] = node.children()[..]
+        && node.is::<BeyondExec>()
+        && input.is::<SlidingExec>()
+    {
+        return Some(Arc::clone(input));
+    }
     SlidingExec::of(node).map(|sliding| Arc::new(sliding) as _)
 }
 
@@ -66,12 +76,13 @@ struct Windows {
 }
 
 /// Stands for a window operator of DataFusion's.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct SlidingExec {
     input: Arc<dyn ExecutionPlan>,
     /// The operator that was planned.
     planned: Arc<dyn ExecutionPlan>,
     windows: Arc<Windows>,
+    properties: Arc<PlanProperties>,
 }
 
 impl SlidingExec {
@@ -83,7 +94,7 @@ impl SlidingExec {
             _ => return None,
         };
         let windows = Arc::new(Windows::of(calls, input)?);
-        Some(Self { input: Arc::clone(input), planned: Arc::clone(planned), windows })
+        Some(Self { input: Arc::clone(input), planned: Arc::clone(planned), windows, properties: beyond_window(planned).ok()? })
     }
 
     /// The planned operator over other rows.
@@ -95,9 +106,7 @@ impl SlidingExec {
     /// The same for rows alone that a column of the input marks.
     fn only(&self, flag: usize) -> Option<Arc<dyn ExecutionPlan>> {
         let is_flag = self.input.schema().fields().get(flag).is_some_and(|field| *field.data_type() == DataType::Boolean);
-        let sliding =
-            Self { input: Arc::clone(&self.input), planned: Arc::clone(&self.planned), windows: Arc::clone(&self.windows) };
-        is_flag.then(|| Arc::new(sliding.marked(flag)) as Arc<dyn ExecutionPlan>)
+        is_flag.then(|| swept::swept(self.clone().marked(flag)))
     }
 
     fn marked(self, flag: usize) -> Self {
@@ -148,7 +157,7 @@ impl ExecutionPlan for SlidingExec {
     unary!();
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.planned.properties()
+        &self.properties
     }
 
     fn maintains_input_order(&self) -> Vec<bool> {

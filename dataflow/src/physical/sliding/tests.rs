@@ -1,16 +1,24 @@
 //! The same rows as DataFusion's own operators give.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
 use arrow::compute::concat_batches;
 use arrow::util::pretty::pretty_format_batches;
+use datafusion::common::{DataFusionError, Result};
 use datafusion::datasource::MemTable;
-use datafusion::physical_plan::{collect, displayable};
-use datafusion::prelude::SessionContext;
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::{MemoryPool, MemoryReservation};
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::physical_plan::{ExecutionPlan, collect, collect_partitioned, displayable};
+use datafusion::prelude::{SessionConfig, SessionContext};
+use sheaf_job::file::{Overrides, Source, read};
 
 use super::super::quick;
+use super::swept::CONSUMER;
 use crate::sql::{TableShape, plan};
 use crate::stores::{StoreOptions, Stores};
 
@@ -139,5 +147,92 @@ async fn other_windows_are_left_alone() {
     ] {
         let (theirs, ours, taken) = both(&batch, call).await;
         assert!(!taken && theirs == ours, "{call}");
+    }
+}
+
+/// Memory without end for all but rows that are gathered for windows.
+#[derive(Debug)]
+struct Stingy {
+    most_bytes: usize,
+    /// Whether a sort has asked.
+    sorted: AtomicBool,
+}
+
+impl fmt::Display for Stingy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl MemoryPool for Stingy {
+    fn name(&self) -> &str {
+        "stingy"
+    }
+
+    fn grow(&self, _: &MemoryReservation, _: usize) {}
+
+    fn shrink(&self, _: &MemoryReservation, _: usize) {}
+
+    fn try_grow(&self, held: &MemoryReservation, more: usize) -> Result<()> {
+        self.sorted.fetch_or(held.consumer().name().starts_with("ExternalSorter"), Ordering::Relaxed);
+        match held.consumer().name() == CONSUMER && held.size() + more > self.most_bytes {
+            true => Err(DataFusionError::ResourcesExhausted("no more".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    fn reserved(&self) -> usize {
+        0
+    }
+}
+
+/// The plan of a section `history` for two tasks. Some rows are at the very time of an event, some are there twice.
+async fn history(section: &str) -> Arc<dyn ExecutionPlan> {
+    let tables = "{r: {path: r.parquet, time: t}, e: {path: e.parquet, time: t}}";
+    let text = format!("version: 1\nname: h\ntables: {tables}\nhistory: {{rows: r, {section}}}\nwrite: {{prepared: out/}}\n");
+    let job = read(&Source::from_bytes("job.yaml", text.as_bytes()).unwrap(), &Overrides::default()).unwrap().job;
+    let sql = job.tables.last().unwrap().sql.as_deref().unwrap();
+    let all = rows(1_500);
+    let (_, asking) = session(&concat_batches(&all.schema(), &[all.slice(0, 200), all.slice(90, 20)]).unwrap());
+    let (context, events) = session(&all.slice(100, 1_400));
+    let tables = [TableShape { name: "r".into(), ..asking }, TableShape { name: "e".into(), ..events }];
+    let query = plan(&context, &tables, &[], sql, &Default::default(), 0, "sql").await.unwrap();
+    let mut state = context.state();
+    state.config_mut().options_mut().execution.target_partitions = 2;
+    state.create_physical_plan(&query.plan).await.unwrap()
+}
+
+/// The keys and times of each task in their order, all rows in none, and whether a sort ran.
+async fn given(plan: Arc<dyn ExecutionPlan>, by: &[usize], most_bytes: usize) -> (Vec<RecordBatch>, Vec<String>, bool) {
+    let pool = Arc::new(Stingy { most_bytes, sorted: AtomicBool::new(false) });
+    let runtime = RuntimeEnvBuilder::new().with_memory_pool(Arc::<Stingy>::clone(&pool)).build_arc().unwrap();
+    let context = TaskContext::default().with_runtime(runtime).with_session_config(SessionConfig::new().with_batch_size(100));
+    let schema = plan.schema();
+    let tasks = collect_partitioned(plan, Arc::new(context)).await.unwrap();
+    let tasks: Vec<RecordBatch> = tasks.iter().map(|batches| concat_batches(&schema, batches).unwrap()).collect();
+    let mut lines: Vec<String> = pretty_format_batches(&tasks).unwrap().to_string().lines().map(str::to_owned).collect();
+    lines.sort();
+    (tasks.iter().map(|task| task.project(by).unwrap()).collect(), lines, pool.sorted.load(Ordering::Relaxed))
+}
+
+#[tokio::test]
+async fn histories_are_swept_or_sorted_to_what_datafusion_gives() {
+    for (section, by) in [
+        // That of bench/history.
+        ("by: k, windows: [7d, 30d, 90d], e: {count: true, sum: x, max: x}", vec![0, 1]),
+        ("by: s, windows: [30d, all], e: {mean: [x, n], sum: n, distinct: k, last: n, since: true}", vec![4, 1]),
+        ("by: [s, k], windows: [90d], e: {min: x, lag: {n: [1d]}}", vec![4, 0, 1]),
+    ] {
+        let (order, lines, _) = given(history(section).await, &by, 0).await;
+        assert!(lines.len() > 220, "{section}");
+        for most_bytes in [usize::MAX, 100_000] {
+            let ours = quick(history(section).await).unwrap();
+            let shown = displayable(ours.as_ref()).indent(false).to_string();
+            assert!(shown.contains("SweptExec") && shown.contains("ShiftedExec") && !shown.contains("SortExec"), "{shown}");
+            let found = given(ours, &by, most_bytes).await;
+            assert_eq!(found.0, order, "{section}");
+            assert_eq!(found.1, lines, "{section}");
+            assert_eq!(found.2, most_bytes != usize::MAX, "{section}");
+        }
     }
 }
