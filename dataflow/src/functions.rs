@@ -5,6 +5,7 @@
 
 mod aggregates;
 pub(crate) mod arithmetic;
+pub(crate) mod ascending;
 mod dates;
 pub(crate) mod extremes;
 pub(crate) mod from_text;

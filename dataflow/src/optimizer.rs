@@ -1,13 +1,16 @@
 //! The optimizer's rules, and what has to be held back of them: one splits an aggregate into sums of sums, of which each would
-//! be rounded; one pushes constant filters below aggregates over all rows.
+//! be rounded; one pushes constant filters below aggregates over all rows. Filters are kept from estimates that go wrong.
 
 use std::sync::Arc;
 
-use datafusion::common::Result;
-use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan};
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, Operator, try_cast};
 use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+
+use crate::sql::restore;
 
 /// Name of the rule that pushes filters down.
 const PUSHES_FILTERS: &str = "push_down_filter";
@@ -45,6 +48,11 @@ impl OptimizerRule for ExactBesideDistinct {
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         match &plan {
             LogicalPlan::Aggregate(aggregate) if sums_floats(aggregate)? => Ok(Transformed::no(plan)),
+            LogicalPlan::Aggregate(aggregate) => {
+                // A sum of sums of decimals has ten more digits than what stands above it was planned for.
+                let before = Arc::clone(&aggregate.schema);
+                self.0.rewrite(plan, config)?.map_data(|plan| restore::columns(plan, &before))
+            }
             _ => self.0.rewrite(plan, config),
         }
     }
@@ -65,15 +73,60 @@ impl OptimizerRule for AboveTotals {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        match &plan {
-            LogicalPlan::Filter(filter) if has_total(&filter.input) => Ok(Transformed::no(plan)),
-            _ => self.0.rewrite(plan, config),
-        }
+        let pushed = match &plan {
+            LogicalPlan::Filter(filter) if has_total(&filter.input) => Transformed::no(plan),
+            _ => self.0.rewrite(plan, config)?,
+        };
+        pushed.transform_data(|plan| {
+            let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };
+            let schema = Arc::clone(filter.input.schema());
+            plan.map_expressions(|condition| unestimated(condition, &schema))
+        })
     }
 }
 
-/// Whether it is an aggregate with a row for all rows together.
+/// The same condition in words from which the engine draws no bounds of columns, where it would draw wrong ones. It undoes
+/// casts and divisions as if they cut nothing off: by `x / 5 = 1` it takes `x` for constant, and leaves out a sort by it.
+fn unestimated(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    use Operator as O;
+    let Expr::BinaryExpr(binary) = &condition else { return Ok(Transformed::no(condition)) };
+    match binary.op {
+        O::And => condition.map_children(|term| unestimated(term, schema)),
+        O::Eq | O::Lt | O::LtEq | O::Gt | O::GtEq if !condition.contains_outer() => {
+            let is_time = |expr: &Expr| matches!(expr.get_type(schema), Ok(DataType::Timestamp(..)));
+            // Row groups are still skipped by this one.
+            let condition = condition.map_children(|side| match side {
+                Expr::Cast(cast) if *cast.field.data_type() == DataType::Date32 && is_time(&cast.expr) => {
+                    Ok(Transformed::yes(try_cast(*cast.expr, DataType::Date32)))
+                }
+                other => Ok(Transformed::no(other)),
+            })?;
+            let cuts = condition.data.exists(|expr| Ok(cuts_off(expr, schema)))?;
+            Ok(if cuts { Transformed::yes(condition.data.is_true()) } else { condition })
+        }
+        _ => Ok(Transformed::no(condition)),
+    }
+}
+
+/// Whether it gives the same for a range of values.
+fn cuts_off(expr: &Expr, schema: &DFSchema) -> bool {
+    match expr {
+        Expr::BinaryExpr(binary) => binary.op == Operator::Divide && expr.get_type(schema).is_ok_and(|kind| kind.is_integer()),
+        Expr::Cast(cast) => match (cast.expr.get_type(schema), cast.field.data_type()) {
+            (Ok(DataType::Timestamp(from, _)), DataType::Timestamp(to, _)) => *to < from,
+            (Ok(DataType::Timestamp(..)), _) => true,
+            (Ok(from), to) => from.is_floating() && *to != DataType::Float64,
+            (Err(_), _) => false,
+        },
+        _ => false,
+    }
+}
+
+/// Whether it is an aggregate with a row for all rows together, or filters of one: the rule merges those and goes on by itself.
 fn has_total(plan: &LogicalPlan) -> bool {
+    if let LogicalPlan::Filter(filter) = plan {
+        return has_total(&filter.input);
+    }
     let LogicalPlan::Aggregate(aggregate) = plan else { return false };
     aggregate.group_expr.is_empty() || matches!(aggregate.group_expr[..], [Expr::GroupingSet(_)])
 }

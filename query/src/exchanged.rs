@@ -6,17 +6,19 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
+use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, OrderingRequirements};
+use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties,
-    ReplaceChildrenOptions,
+    ReplaceChildrenOptions, StatisticsArgs,
 };
 use sheaf_dataflow::unary;
 
@@ -28,6 +30,7 @@ pub(super) struct AcrossExchanges(pub(super) Rule);
 
 impl PhysicalOptimizerRule for AcrossExchanges {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        let plan = plan.transform_up(|node| uncounted(node, config))?.data;
         let plan = self.0.optimize(plan, config)?;
         let sorted = plan.transform_up(|node| {
             let node = sorted(node)?;
@@ -49,6 +52,24 @@ impl PhysicalOptimizerRule for AcrossExchanges {
     fn schema_check(&self) -> bool {
         self.0.schema_check()
     }
+}
+
+/// Hides from a node that needs equal keys together how few rows were gathered for it. It would get no exchange; the scheduler,
+/// which knows no such number, would add one within the stage, and each of its tasks would give all rows.
+fn uncounted(node: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let needs = |node: &Arc<dyn ExecutionPlan>, is: fn(&Distribution) -> bool| {
+        node.input_distribution_requirements().per_child_distributions().any(is)
+    };
+    let by_keys = needs(&node, |need| !matches!(need, Distribution::SinglePartition | Distribution::UnspecifiedDistribution));
+    if !by_keys || config.execution.target_partitions == 1 {
+        return Ok(Transformed::no(node));
+    }
+    node.map_children(|input| {
+        let known = StatisticsContext::new().compute(input.as_ref(), &StatisticsArgs::new())?;
+        let hides = matches!(known.num_rows, Precision::Exact(rows) if rows <= config.execution.batch_size.get())
+            && input.exists(|below| Ok(needs(below, |need| matches!(need, Distribution::SinglePartition))))?;
+        Ok(if hides { Transformed::yes(Arc::new(ExchangedExec::new(input)) as _) } else { Transformed::no(input) })
+    })
 }
 
 /// The node over inputs that have the order that it needs.

@@ -8,8 +8,12 @@ use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode};
+use datafusion::physical_plan::limit::GlobalLimitExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
@@ -30,15 +34,15 @@ pub(super) struct Settled(pub(super) Rules);
 impl PhysicalOptimizerRule for Settled {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
         let with = |config: &ConfigOptions| self.0.iter().try_fold(Arc::clone(&plan), |plan, rule| rule.optimize(plan, config));
-        let planned = with(config)?;
+        let planned = apart(limited(with(config)?, false)?)?;
         if !loses_order(&planned, true) && !planned.exists(|node| Ok(loses_places(node, config) || loses_constants(node)?))? {
-            return apart(planned);
+            return Ok(planned);
         }
         let mut sorting = config.clone();
         if let Some(settings) = sorting.extensions.get_mut::<QuerySettings>() {
             settings.build_bytes = 0;
         }
-        apart(with(&sorting)?)
+        apart(limited(with(&sorting)?, false)?)
     }
 
     fn name(&self) -> &str {
@@ -48,6 +52,16 @@ impl PhysicalOptimizerRule for Settled {
     fn schema_check(&self) -> bool {
         self.0.iter().all(|rule| rule.schema_check())
     }
+}
+
+/// States the limit and the order of each merge that keeps the first rows below an exchange. The scheduler plans such a stage `again`, and
+/// takes away a merge whose order nobody asks for, with its limit.
+fn limited(node: Plan, again: bool) -> Result<Plan> {
+    let below = again || node.is::<RepartitionExec>() || node.is::<CoalescePartitionsExec>();
+    let node = node.map_children(|input| limited(input, below).map(Transformed::yes))?.data;
+    let merge = node.downcast_ref::<SortPreservingMergeExec>().filter(|_| again);
+    let Some((order, rows)) = merge.map(|merge| merge.expr().clone()).zip(node.fetch()) else { return Ok(node) };
+    Ok(Arc::new(GlobalLimitExec::new(Arc::new(WholeExec::new(node, Some(order))), 0, Some(rows))))
 }
 
 /// Gives a stage of its own to each branch of a union that joins without keys in one partition. The sides of such a join may change

@@ -10,10 +10,20 @@ use sheaf_tests::queries::gate::{self, Options};
 #[test]
 fn random_statements_have_one_answer() {
     let program = PathBuf::from(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    let options = Options { program, seed: 1, first: 0, count: 200, shapes: Shape::all().to_vec(), spread: true, reduced: 3 };
+    let options = Options { program, seed: 1, first: 0, count: 300, shapes: Shape::all().to_vec(), spread: true, reduced: 3 };
     let report = gate::run(&options);
     println!("{report}");
     report.verdict().unwrap();
+}
+
+/// A filter was lost, an estimate failed, a stage gave its rows twice, and a join over a union gave none.
+#[test]
+fn what_planners_know_of_rows_changes_no_answer() {
+    for (seed, first) in [(61, 151), (61, 1174), (62, 2360), (62, 5368)] {
+        let program = PathBuf::from(env!("CARGO_BIN_EXE_sheaf-under-test"));
+        let shapes = vec![Shape { workers: 2, threads: 1, memory: "4GiB".into() }];
+        gate::run(&Options { program, seed, first, count: 1, shapes, spread: false, reduced: 0 }).verdict().unwrap();
+    }
 }
 
 /// The scheduler exchanged or swapped these joins below sorts, windows and unions: rows were lost, repeated or out of order.

@@ -24,6 +24,8 @@ pub struct Known {
 /// Refused, or put into plans by the rules of SQL alone.
 const HIDDEN: &[&str] = &[
     "approx_percentile_cont_with_weight",
+    "ascending_array",
+    "ascending_string",
     "calculate",
     "file_row_index",
     "from_text",

@@ -9,6 +9,7 @@ use sheaf_job::{ErrorKind, JobError};
 use sheaf_learn::suggest::nearest;
 
 use super::catalog::Scope;
+use super::namesakes;
 use crate::functions::known::known;
 use crate::query::JOB_PATH;
 use crate::session::MAX_SQL_DEPTH;
@@ -32,11 +33,17 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &Scope, sql: &str, 
         return JobError::at(within(path, sql, None, name), format!("table `{name}` not found"))
             .hint(format!("known tables: {}", names.join(", ")));
     }
+    if namesakes::met(error) {
+        let name = text.split('"').nth(1).or_else(|| text.rsplit(' ').next()).unwrap_or_default();
+        return JobError::at(path, format!("two columns or expressions go by the name `{name}`"))
+            .hint("casts and brackets are no part of a name: compute one of them in a subquery, and name it there with AS");
+    }
     if let Some(unreadable) = unreadable(scope, sql, path) {
         return unreadable;
     }
-    if let Some(function) = text.split_once("Function '").and_then(|(_, rest)| rest.split('\'').next())
-        && text.contains("received String")
+    let theirs = error.find_root().to_string();
+    if let Some(function) = theirs.split_once("error: Function '").and_then(|(_, rest)| rest.split('\'').next())
+        && theirs.contains("received String")
     {
         return of_text(function, scope, path);
     }
@@ -141,11 +148,24 @@ pub fn in_our_words(text: &str) -> String {
     if first.contains("Accumulator for (Null") {
         return "an average of nothing but NULL has no type: write avg(CAST(… AS DOUBLE))".to_owned();
     }
+    if first.contains("onflicting ordering requirements in aggregate functions") {
+        return "these aggregates cannot have different ORDER BY in one SELECT yet: write \
+                array_to_string(array_agg(x ORDER BY …), ',') for string_agg, or compute each in a subquery of its own"
+            .to_owned();
+    }
+    if let Some((_, found)) = first.split_once("xpected: ), found: ")
+        && let Some(word) = ["UNION", "INTERSECT", "EXCEPT"].into_iter().find(|word| found.to_uppercase().starts_with(*word))
+    {
+        return format!("expected: ), found: {found}; if a subquery begins with a bracket, write (SELECT * FROM ((…) {word} …))");
+    }
     let promised = first.split_once("Function '").and_then(|(_, rest)| rest.split_once("' returned value of type"));
     if let Some((function, _)) = promised {
         return format!(
             "`{function}` of numbers with different digits is not supported yet: write CAST(… AS DECIMAL(p, s)) around each"
         );
+    }
+    if let Some(text) = unfit_call(first) {
+        return text;
     }
     if first == "recursion limit exceeded" {
         return format!("more than {MAX_SQL_DEPTH} levels of parentheses and subqueries: name the inner ones in WITH");
@@ -158,4 +178,24 @@ pub fn in_our_words(text: &str) -> String {
         Some(head) => std::iter::once(head).chain(chars).collect(),
         None => String::new(),
     }
+}
+
+/// The engine's names of types, and those that CAST knows.
+const CASTS: [(&str, &str); 5] =
+    [("Int64", "BIGINT"), ("Float64", "DOUBLE"), ("String", "VARCHAR"), ("Timestamp", "TIMESTAMP"), ("Date", "DATE")];
+
+/// A call that fits no form of its function: what to cast, and which forms there are.
+fn unfit_call(text: &str) -> Option<String> {
+    let (why, rest) = text.split_once(". No function matches the given name and argument types '")?;
+    let (call, rest) = rest.split_once("'. You might")?;
+    if let Some((_, own)) = why.split_once("user-defined coercion failed with: ") {
+        return Some(format!("`{call}` does not fit: {}", in_our_words(own)));
+    }
+    let forms: Vec<&str> = rest.split_once("Candidate functions:")?.1.trim().lines().map(str::trim).collect();
+    let cast = CASTS.iter().find_map(|(theirs, ours)| {
+        let (_, given) = why.split_once(&format!("requires {theirs}, but received "))?;
+        Some(format!("write CAST(… AS {ours}) around the {}", given.split_once(" (DataType")?.0))
+    });
+    let remedy = cast.as_deref().unwrap_or("give it the arguments of one of its forms, with CAST(… AS …) where a type differs");
+    Some(format!("`{call}` does not fit: {remedy}; it takes {}", forms.join(", ")))
 }

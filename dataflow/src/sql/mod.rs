@@ -10,6 +10,7 @@ mod limits;
 mod local;
 pub(crate) mod mentions;
 mod message;
+mod namesakes;
 mod nulls;
 mod reached;
 mod rules;
@@ -38,7 +39,7 @@ pub use message::in_our_words;
 pub(crate) use message::message;
 use message::planning_error;
 pub(crate) use reached::reached;
-pub(crate) use rules::expression_as_sql_has_it;
+pub(crate) use rules::{expression_as_sql_has_it, restore};
 use sheaf_job::{JobError, Param};
 
 /// A table as SQL sees it.
@@ -170,12 +171,22 @@ async fn one(
     now_ns: i64,
     (path, any_rows): (&str, bool),
 ) -> Result<Planned, JobError> {
-    let mut statement = text::parse(sql, path)?;
-    let seen = text::inspect(&mut statement, known, path)?;
-    let used = params::bind(&mut statement, values, now_ns, path)?;
-    syntax::rewrite(&mut statement, scope, path)?;
-    let statement = Statement::Statement(Box::new(statement));
-    let plan = scope.state.statement_to_plan(statement).await.map_err(|e| planning_error(&e, scope, sql, path))?;
+    // Only a statement that cannot be planned otherwise has its namesakes told apart: it shows in names of columns.
+    let mut apart = false;
+    let (plan, seen, used) = loop {
+        let mut statement = text::parse(sql, path)?;
+        let seen = text::inspect(&mut statement, known, path)?;
+        let used = params::bind(&mut statement, values, now_ns, path)?;
+        if apart {
+            namesakes::tell_apart(&mut statement, scope);
+        }
+        syntax::rewrite(&mut statement, scope, path)?;
+        match scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await {
+            Ok(plan) => break (plan, seen, used),
+            Err(e) if !apart && namesakes::met(&e) => apart = true,
+            Err(e) => return Err(planning_error(&e, scope, sql, path)),
+        }
+    };
     read_only().verify_plan(&plan).map_err(|e| JobError::at(path, message(&e)))?;
     if plan.schema().fields().is_empty() {
         return Err(JobError::at(path, "the SELECT has no columns").hint("write SELECT * for all of them"));

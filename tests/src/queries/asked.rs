@@ -80,7 +80,7 @@ impl Answers for Asked {
             let path = folder.join(&name).display().to_string();
             Table::at(name, path)
         };
-        let tables: Vec<Table> = plain::names(folder).into_iter().map(table).collect();
+        let tables: Vec<Table> = plain::names(folder).into_iter().filter(|name| sql.contains(name)).map(table).collect();
         let tables = serde_json::to_string(&tables).unwrap();
         let request = RunQueryRequest { sql: sql.to_owned(), tables, params: "{}".to_owned(), ..RunQueryRequest::default() };
         // A call that is dropped cancels its query.
@@ -98,6 +98,8 @@ const INSIDES: &[&str] = &[
     "DataFusion",
     "Assertion failed",
     "must match schema types",
+    "does not satisfy",
+    "declared as non-nullable",
     "__",
 ];
 

@@ -24,8 +24,8 @@ use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::function::{AccumulatorArgs, AggregateFunctionSimplification, StateFieldsArgs};
 use datafusion::logical_expr::utils::{AggregateOrderSensitivity, format_state_name};
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, Expr, GroupsAccumulator, Operator, ReversedUDAF, SetMonotonicity,
-    Signature, StatisticsArgs,
+    Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, Expr, GroupsAccumulator, Operator, ReversedUDAF, Signature,
+    StatisticsArgs,
 };
 use sheaf_learn::reproducible::StateError;
 
@@ -204,9 +204,5 @@ impl AggregateUDFImpl for Reproducible {
 
     fn documentation(&self) -> Option<&Documentation> {
         self.own.documentation()
-    }
-
-    fn set_monotonicity(&self, data_type: &DataType) -> SetMonotonicity {
-        self.own.inner().set_monotonicity(data_type)
     }
 }

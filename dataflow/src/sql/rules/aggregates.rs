@@ -19,8 +19,10 @@ use crate::functions;
 pub(super) const ORDERED: [&str; 5] = ["array_agg", "string_agg", "first_value", "last_value", "nth_value"];
 
 /// Aggregates that give the same for their rows in any order and any grouping, floats included.
-const COMMUTATIVE: [&str; 31] = [
+const COMMUTATIVE: [&str; 33] = [
     "approx_distinct",
+    "ascending_array",
+    "ascending_string",
     "avg",
     "bit_and",
     "bit_or",

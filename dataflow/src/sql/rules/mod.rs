@@ -39,7 +39,7 @@ mod distinct_on;
 mod grouping;
 mod intervals;
 mod limit;
-mod restore;
+pub(crate) mod restore;
 mod subqueries;
 mod ties;
 mod times;

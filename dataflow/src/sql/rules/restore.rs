@@ -6,7 +6,7 @@ use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Projection, cast};
 
 /// The plan, with a projection above it where its columns are others than before or stand elsewhere.
-pub(super) fn columns(plan: LogicalPlan, before: &DFSchema) -> Result<LogicalPlan> {
+pub(crate) fn columns(plan: LogicalPlan, before: &DFSchema) -> Result<LogicalPlan> {
     let mut types = before.fields().iter().zip(plan.schema().fields());
     if before.columns() == plan.schema().columns() && types.all(|(a, b)| a.data_type() == b.data_type()) {
         return Ok(plan);

@@ -17,12 +17,15 @@ use datafusion::logical_expr::expr::{BinaryExpr, Exists, InSubquery, SetComparis
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction_owned};
 use datafusion::logical_expr::{
-    Expr, Filter, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery, case, lit, not, when,
+    Distinct, Expr, Filter, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery, case, lit, not, when,
 };
 
 use super::super::shape::without_order;
 use super::{refuse, restore};
 use crate::functions::{extremes, only_value};
+
+/// The column of a subquery by which an IN is joined, where its own name will not do.
+const MEMBER: &str = "__member";
 
 /// Makes one value of each subquery in the expressions of a node. Names of its columns stay.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -132,7 +135,7 @@ fn condition(expr: Expr, schema: &DFSchema) -> Result<Expr> {
             let (left, right) = (condition(*left, schema)?, condition(*right, schema)?);
             Ok(Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right))))
         }
-        Expr::InSubquery(is) if joins(&is) && !merges(&is.subquery.subquery) => Ok(Expr::InSubquery(inside(is, schema)?)),
+        Expr::InSubquery(is) if joins(&is) => Ok(Expr::InSubquery(inside(is, schema)?)),
         other => Ok(other.transform_up(|e| value(e, schema, false))?.data),
     }
 }
@@ -145,8 +148,26 @@ fn joins(is: &InSubquery) -> bool {
 /// The same IN, with values of the subqueries on its left.
 fn inside(is: InSubquery, schema: &DFSchema) -> Result<InSubquery> {
     let expr = is.expr.transform_up(|e| value(e, schema, false))?.data;
-    let subquery = Subquery { subquery: Arc::new(rows(&is.subquery)), ..is.subquery };
+    let subquery = Subquery { subquery: Arc::new(named_apart(rows(&is.subquery), schema)?), ..is.subquery };
     Ok(InSubquery { expr: Box::new(expr), subquery, ..is })
+}
+
+/// The rows of an IN under a name that nothing else has. The planner looks for the names of both sides among the columns of
+/// the subquery: one without a table before it would be found twice.
+fn named_apart(plan: LogicalPlan, outer: &DFSchema) -> Result<LogicalPlan> {
+    if plan.schema().fields().len() != 1 {
+        return Ok(plan);
+    }
+    let (table, field) = plan.schema().qualified_field(0);
+    let taken = outer.iter().any(|(of, other)| of.is_none() && other.name() == field.name());
+    if field.name() == MEMBER || (table.is_some() && !taken) {
+        return Ok(plan);
+    }
+    // In two steps: it looks for what the last one reads too, and the old name comes up with a condition on the outer query.
+    let given = column(&plan).alias("__given");
+    let plan = LogicalPlan::Projection(Projection::try_new(vec![given], Arc::new(plan))?);
+    let member = column(&plan).alias(MEMBER);
+    Ok(LogicalPlan::Projection(Projection::try_new(vec![member], Arc::new(plan))?))
 }
 
 /// The value of a subquery; `exists`: of an EXISTS too, which a condition may leave to the planner.
@@ -280,26 +301,26 @@ fn one_row(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// True for UNION and DISTINCT: below OR the planner asks such a subquery for its column twice.
-fn merges(plan: &LogicalPlan) -> bool {
-    match plan {
-        LogicalPlan::Union(_) | LogicalPlan::Distinct(_) => true,
-        LogicalPlan::SubqueryAlias(node) => merges(&node.input),
-        LogicalPlan::Sort(node) => merges(&node.input),
-        _ => false,
-    }
-}
-
 /// The first column of a plan if it is the same in every row: the planner cannot join by such a column.
 fn constant(plan: &LogicalPlan) -> Option<&Expr> {
     match plan {
-        LogicalPlan::Projection(node) => node.expr.first().filter(|e| e.column_refs().is_empty() && !e.contains_outer()),
+        LogicalPlan::Projection(node) => node.expr.first().filter(|e| !reads_a_row(e)),
         LogicalPlan::SubqueryAlias(node) => constant(&node.input),
         LogicalPlan::Sort(node) => constant(&node.input),
         LogicalPlan::Limit(node) => constant(&node.input),
-        LogicalPlan::Distinct(node) => constant(node.input()),
+        LogicalPlan::Distinct(Distinct::All(input)) => constant(input),
         _ => None,
     }
+}
+
+/// Whether an expression reads a column, be it from within a subquery. Those of a SELECT list are all values by now.
+fn reads_a_row(expr: &Expr) -> bool {
+    let reads = |e: &Expr| match e {
+        Expr::Column(_) | Expr::OuterReferenceColumn(..) => true,
+        Expr::ScalarSubquery(subquery) => !subquery.outer_ref_columns.is_empty(),
+        _ => false,
+    };
+    expr.exists(|e| Ok(reads(e))).unwrap_or(true)
 }
 
 /// True where an aggregate over all rows stands on the way up: without rows it still has one, which a join would lose.

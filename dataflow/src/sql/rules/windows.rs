@@ -12,7 +12,7 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::generate_sort_key;
 use datafusion::logical_expr::{
     Expr, ExprSchemable, LogicalPlan, SortExpr, Window, WindowFrame, WindowFrameBound, WindowFrameUnits,
-    WindowFunctionDefinition, when,
+    WindowFunctionDefinition, cast, when,
 };
 
 use super::aggregates::{Kind, kind};
@@ -20,6 +20,7 @@ use super::ties::break_by_columns;
 use super::wanted::{Wanted, of_inputs};
 use super::{refuse, restore};
 use crate::functions::kept::keep;
+use crate::functions::{ascending, extremes};
 
 /// Window functions that count rows or pick one.
 const BY_ROW: [&str; 7] = ["first_value", "lag", "last_value", "lead", "nth_value", "ntile", "row_number"];
@@ -67,7 +68,13 @@ fn function(expr: Expr, node: &Window, wanted: &Wanted) -> Result<Expr> {
     if total {
         order(&mut call, node, wanted)?;
     }
+    slide(&mut call)?;
     carry(&mut call)?;
+    match (call.fun.name(), call.params.distinct) {
+        ("array_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(ascending::array()),
+        ("string_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(ascending::string()),
+        _ => {}
+    }
     Ok(Expr::WindowFunction(call))
 }
 
@@ -94,6 +101,28 @@ fn typed(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Resul
         WindowFrameBound::Following(by) => WindowFrameBound::Following(value(by)),
     };
     Ok(WindowFrame::new_bounds(frame.units, end(&frame.start_bound), end(&frame.end_bound)))
+}
+
+/// Where the start of a frame moves, rows leave the aggregate again. Some cannot let go of one: another stands in for them.
+fn slide(call: &mut WindowFunction) -> Result<()> {
+    if call.params.window_frame.start_bound.is_unbounded() {
+        return Ok(());
+    }
+    let name = call.fun.name();
+    let refused = |remedy: &str| refuse(format!("`{name}` over a frame whose start moves is not supported yet"), remedy);
+    let extreme = match name {
+        "bool_and" => extremes::min(),
+        "bool_or" => extremes::max(),
+        "approx_distinct" => return refused("write count(DISTINCT x) OVER (…)"),
+        "string_agg" => return refused("write array_to_string(array_agg(x) OVER (…), ',')"),
+        "bit_and" | "bit_or" => return refused("begin it at UNBOUNDED PRECEDING, or take min or max of each bit: max(x & 4)"),
+        _ => return Ok(()),
+    };
+    call.fun = WindowFunctionDefinition::AggregateUDF(extreme);
+    for argument in &mut call.params.args {
+        *argument = cast(std::mem::take(argument), DataType::Boolean);
+    }
+    Ok(())
 }
 
 /// Puts into the function and its arguments what plans say beside them, and what is lost when a plan is sent to another

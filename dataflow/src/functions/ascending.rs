@@ -1,0 +1,53 @@
+//! `array_agg(DISTINCT x)` and `string_agg(DISTINCT x, ',')` with their values in ascending order, null last. Over a window the
+//! engine takes no order for them, and gives that of a hash table.
+
+use std::sync::Arc;
+
+use arrow::compute::SortOptions;
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::Result;
+use datafusion::functions_aggregate::array_agg::array_agg_udaf;
+use datafusion::functions_aggregate::string_agg::string_agg_udaf;
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature};
+use datafusion::physical_expr::PhysicalSortExpr;
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Ascending {
+    name: &'static str,
+    own: Arc<AggregateUDF>,
+}
+
+/// What stands in for `array_agg`.
+pub(crate) fn array() -> Arc<AggregateUDF> {
+    Arc::new(AggregateUDF::from(Ascending { name: "ascending_array", own: array_agg_udaf() }))
+}
+
+/// What stands in for `string_agg`.
+pub(crate) fn string() -> Arc<AggregateUDF> {
+    Arc::new(AggregateUDF::from(Ascending { name: "ascending_string", own: string_agg_udaf() }))
+}
+
+impl AggregateUDFImpl for Ascending {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        self.own.signature()
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        self.own.return_type(args)
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        self.own.state_fields(StateFieldsArgs { is_distinct: true, ..args })
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        let options = SortOptions { descending: false, nulls_first: false };
+        let order = args.exprs.first().map(|value| PhysicalSortExpr::new(Arc::clone(value), options));
+        self.own.accumulator(AccumulatorArgs { order_bys: order.as_slice(), is_distinct: true, ..args })
+    }
+}

@@ -1,0 +1,72 @@
+//! The planner knows an aggregate by a name that has neither casts nor brackets: `sum((a + b) * c)` and `sum(a + b * c)` are
+//! namesakes, and cannot stand side by side. A FILTER that every row passes tells them apart.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use datafusion::common::DataFusionError;
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Function, ObjectNamePart, Statement, Value};
+
+use super::catalog::Scope;
+use super::message;
+use super::walk::expressions;
+
+/// Whether planning may have failed for namesakes.
+pub(super) fn met(error: &DataFusionError) -> bool {
+    let text = message(error);
+    text.contains("duplicate unqualified field name") || text.starts_with("windows require unique expression names")
+}
+
+/// Gives all but the first of each set of namesakes a FILTER of its own. Calls that are written alike stay alike.
+pub(super) fn tell_apart(statement: &mut Statement, scope: &Scope) {
+    let mut seen: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let _ = expressions(statement, |expr| {
+        if let Expr::Function(call) = expr
+            && takes_filter(call, scope)
+        {
+            let (texts, text) = (seen.entry(bare(call)).or_default(), call.to_string());
+            let place = texts.iter().position(|other| *other == text).unwrap_or(texts.len());
+            if place == texts.len() {
+                texts.push(text);
+            }
+            if place > 0 {
+                mark(call, place);
+            }
+        }
+        ControlFlow::<()>::Continue(())
+    });
+}
+
+fn takes_filter(call: &Function, scope: &Scope) -> bool {
+    let Some(name) = call.name.0.last().and_then(ObjectNamePart::as_ident) else { return false };
+    let name = name.value.to_ascii_lowercase();
+    let not_over_windows = name == "array_agg" || scope.state.window_functions().contains_key(&name);
+    scope.state.aggregate_functions().contains_key(&name) && !(call.over.is_some() && not_over_windows)
+}
+
+/// A text that namesakes share.
+fn bare(call: &Function) -> String {
+    let mut call = Expr::Function(call.clone());
+    let _ = expressions(&mut call, |expr| {
+        let within = match &*expr {
+            Expr::Cast { expr: inner, .. } | Expr::Nested(inner) => Some(Expr::clone(inner)),
+            Expr::CompoundIdentifier(parts) => parts.last().cloned().map(Expr::Identifier),
+            _ => None,
+        };
+        if let Some(within) = within {
+            *expr = within;
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    call.to_string().to_lowercase().replace('"', "")
+}
+
+/// Adds `place = place` to the FILTER of a call.
+fn mark(call: &mut Function, place: usize) {
+    let number = || Box::new(Expr::value(Value::Number(place.to_string(), false)));
+    let always = Box::new(Expr::BinaryOp { left: number(), op: BinaryOperator::Eq, right: number() });
+    call.filter = Some(match call.filter.take() {
+        Some(left) => Box::new(Expr::BinaryOp { left, op: BinaryOperator::And, right: always }),
+        None => always,
+    });
+}
