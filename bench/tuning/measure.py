@@ -4,7 +4,7 @@
     python measure.py PROGRAM penalties [ROWS]     5 folds x 20 penalties of a logistic regression
     python measure.py PROGRAM trees [ROWS]         30 trials of boosted trees by validation rows
 
-Prints CPU seconds of all processes, wall time and the AUC of the same test rows, from Parquet to the winner trained again. Peers
+Prints CPU seconds of all processes, wall time and the AUC of the same test rows, from Parquet to the winner trained again. All
 run on one thread, where they waste least.
 """
 
@@ -51,7 +51,7 @@ def ours(program: str, **sections: Any) -> float:
     def run(job: dict[str, Any]) -> Any:
         pathlib.Path("job.json").write_text(json.dumps({"version": 1, "name": "bench", **job}))
         return json.loads(
-            subprocess.check_output([program, "run", "job.json", "--workers", "1", "--quiet", "-o", "json"])
+            subprocess.check_output([program, "run", "job.json", "--workers", "1", "--threads", "1", "--quiet", "-o", "json"])
         )
 
     trained = run({"tables": {"rows": "train.parquet"}, "columns": {"target": "label"}, **sections})
@@ -122,7 +122,7 @@ def main() -> None:
         os.path.abspath(sys.argv[1]),
         pathlib.Path(__file__).resolve().parents[1] / "logistic/make_higgs.py",
     )
-    work, usual = {"penalties": (penalties, 1_440_000), "trees": (trees, 400_000)}[sys.argv[2]]
+    work, usual = {"penalties": (penalties, 1_440_000), "trees": (trees, 1_440_000)}[sys.argv[2]]
     rows = int(sys.argv[3]) if len(sys.argv) > 3 else usual
     with tempfile.TemporaryDirectory() as folder, threadpool_limits(1):
         os.chdir(folder)

@@ -369,8 +369,8 @@ impl Grouped {
     }
 
     /// Sparse rows in the new order.
-    pub(crate) fn apply_sparse(&self, offsets: Vec<u32>, entries: Vec<(u32, f32)>) -> (Vec<u32>, Vec<(u32, f32)>) {
-        let Some(order) = &self.order else { return (offsets, entries) };
+    pub(crate) fn apply_sparse(&self, offsets: &[u32], entries: &[(u32, f32)]) -> (Vec<u32>, Vec<(u32, f32)>) {
+        let Some(order) = &self.order else { return (offsets.to_vec(), entries.to_vec()) };
         let mut moved = Vec::with_capacity(entries.len());
         let mut starts = Vec::with_capacity(offsets.len());
         starts.push(0);
@@ -415,7 +415,7 @@ mod tests {
         let grouped = group(&places(&[Test, Train, Validation, Train, Test]));
         assert_eq!(grouped.frame.segments, [2, 1, 2]);
         assert_eq!(grouped.apply(vec![0, 1, 2, 3, 4]), [1, 3, 2, 0, 4]);
-        let (offsets, entries) = grouped.apply_sparse(vec![0, 1, 1, 2, 4, 4], vec![(7, 1.0), (8, 1.0), (1, 1.0), (2, 1.0)]);
+        let (offsets, entries) = grouped.apply_sparse(&[0, 1, 1, 2, 4, 4], &[(7, 1.0), (8, 1.0), (1, 1.0), (2, 1.0)]);
         assert_eq!(offsets, [0, 0, 2, 3, 4, 4]);
         assert_eq!(entries, [(1, 1.0), (2, 1.0), (8, 1.0), (7, 1.0)]);
         assert_eq!(group(&places(&[Train, Train])).order, None);

@@ -9,9 +9,12 @@ use arrow::array::{ArrayRef, Float64Array, StringArray};
 use arrow::record_batch::RecordBatch;
 use fitting::{encode, fit, job, shards};
 use serde_json::{Value, json};
+use sheaf_dataflow::features::Op;
 use sheaf_dataflow::pipeline::Pipeline;
 use sheaf_dataflow::view::View;
+use sheaf_learn::philox::Stream;
 use sheaf_learn::shard::{EncodedShard, FeatureKind};
+use sheaf_learn::statistics::word_vectors::Vectors;
 
 const TEXTS: [&str; 5] = ["The cat sat on the mat.", "A dog and a cat!", "Dogs chase the CAT, the cat runs", "", "mat or mat"];
 /// scikit-learn's `token_pattern`.
@@ -307,4 +310,55 @@ fn columns_are_selected_by_what_they_say_of_the_target() {
     assert_eq!(left(json!({"fwe": 0.01}), all.clone()), ["near", "word"]);
     assert_eq!(left(json!({"fdr": 0.01}), all), ["near", "word"]);
     assert_eq!(left(json!({"by": "variance", "above": 0.0}), json!(["noise", "still"])), ["noise", "near", "word"]);
+}
+
+/// `word2vec` over two columns of the same texts, each of `the` and the ten words of one of four topics; the first one's vectors.
+fn word_vectors(keys: Value, shard_rows: usize) -> Result<Arc<Vectors>, String> {
+    let stream = Stream::new(1, "topics", 0, 0);
+    let word = |at: u128| match at % 4 {
+        0 => "the".to_owned(),
+        _ => format!("t{}w{}", stream.bits(at / 8 * 8) % 4, stream.bits(at) % 10),
+    };
+    let words: Vec<String> = (0..9_600).map(word).collect();
+    let texts: ArrayRef = Arc::new(StringArray::from_iter_values(words.chunks(8).map(|text| text.join(" "))));
+    let batch = RecordBatch::try_from_iter([("a", Arc::clone(&texts)), ("b", texts)]).unwrap();
+    let mut args = json!({
+        "columns": ["a", "b"], "lowercase": true, "vector_size": 10, "window": 5, "min_count": 5, "negative": 5, "sample": 0.01,
+        "epochs": 2, "learning_rate": 0.025,
+    });
+    args.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    let (pipeline, _, _) = fit(&job(json!({"features": [{"word2vec": args}]})), &batch, shard_rows).map_err(|e| e.to_string())?;
+    let (Op::Embed(a), Op::Embed(b)) = (&pipeline.steps[0].ops[0], &pipeline.steps[1].ops[0]) else { panic!("no vectors") };
+    assert_eq!((&a.vectors, pipeline.schema.features.len()), (&b.vectors, 20));
+    Ok(Arc::clone(&a.vectors))
+}
+
+#[test]
+fn words_of_a_topic_are_neighbours_in_one_shard_and_in_forty() {
+    for shard_rows in [1_200, 30] {
+        let vectors = word_vectors(json!({}), shard_rows).unwrap();
+        let dot = |a: &str, b: &str| vectors.of(a).unwrap().iter().zip(vectors.of(b).unwrap()).map(|(a, b)| a * b).sum::<f32>();
+        let words: Vec<&str> = vectors.words().iter().map(String::as_str).filter(|word| *word != "the").collect();
+        assert_eq!(words.len(), 40);
+        for &a in &words {
+            for &b in &words {
+                let cosine = dot(a, b) / (dot(a, a) * dot(b, b)).sqrt();
+                let fits = if a[..2] == b[..2] { cosine > 0.8 } else { cosine < 0.5 };
+                assert!(fits, "{a} and {b} in shards of {shard_rows}: {cosine}");
+            }
+        }
+    }
+}
+
+#[test]
+fn word_vectors_keep_their_limits() {
+    assert_eq!(word_vectors(json!({"max_terms": 1}), 600).unwrap().words(), ["the"]);
+    for (keys, remedy) in [
+        (json!({"min_count": 2401}), "lower `min_count`"),
+        (json!({"max_terms": 200_001}), "write at most 200000"),
+        (json!({"learning_rate": 1.0, "sample": 0.0}), "lower `learning_rate`"),
+    ] {
+        let error = word_vectors(keys, 1_200).unwrap_err();
+        assert!(error.contains(remedy), "{error}");
+    }
 }

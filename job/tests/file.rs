@@ -563,6 +563,7 @@ fn a_drawn_split_beside_a_time_gets_a_note() {
     {
         let found = notes(columns, "{by: random, test: 0.2}");
         assert!(found.len() == count && found[0].message.contains("trains on rows of a later `at`"), "{columns}: {found:?}");
+        assert!(count == 1 || found[1].message.contains("rows of one `shop` at other times stand on both sides"), "{found:?}");
         assert!(notes(columns, "{by: time, test: 0.2}").is_empty(), "{columns}");
     }
     assert!(notes("key: id", "{by: random, test: 0.2}").is_empty());

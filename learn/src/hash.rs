@@ -192,6 +192,9 @@ impl RandomSplit {
 
     /// Segment of a row.
     pub fn segment(&self, row_id: u128) -> Segment {
+        if self.validation == 0 {
+            return Segment::Train;
+        }
         let bits = u128::from(self.stream.bits(row_id));
         if bits < self.test {
             Segment::Test

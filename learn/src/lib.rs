@@ -13,6 +13,7 @@ pub mod explain;
 pub mod hash;
 pub mod isolation;
 pub mod kernels;
+pub mod lexicon;
 pub mod linalg;
 pub mod math;
 pub mod metrics;

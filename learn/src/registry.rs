@@ -19,7 +19,7 @@ use crate::parameter::Param;
 use crate::program::{Program, ProgramSpec, together};
 use crate::statistics::{
     category_targets, counts, covariance, duplicates, examples, moments, power, predictions, profile, quantiles, relations,
-    strata, target_summary, vocabulary, words,
+    strata, target_summary, vocabulary, word_vectors, words,
 };
 use crate::suggest::{folded, nearest};
 
@@ -53,6 +53,7 @@ pub const ALGORITHMS: &[Entry] = &[
     statistic("target_summary", "what a target column holds", |spec, _| target_summary::build(spec)),
     statistic(together::NAME, "several statistics in one pass, each over its own columns", together::build),
     statistic("vocabulary", "distinct values of each column with their counts", |spec, _| vocabulary::build(spec)),
+    statistic(word_vectors::NAME, "a vector for each word of the texts of a column", |spec, _| word_vectors::build(spec)),
     statistic("words", "terms of the texts of each column", |spec, _| words::build(spec)),
     Entry { kind: Kind::Metric, ..statistic(assess::NAME, "metrics of several models, of slices and of drawn rows", assess::build) },
     Entry { kind: Kind::Metric, ..statistic("metrics", "exact metrics of a model per segment", crate::metrics::build) },

@@ -154,10 +154,12 @@ impl Column {
 
     /// Sparse rows, packed where that loses nothing.
     pub fn sparse(offsets: Vec<u32>, entries: Vec<(u32, f32)>) -> Self {
-        let small: Option<Vec<u32>> = entries.iter().map(|(slot, value)| packed(*slot, *value)).collect();
-        match small {
-            Some(small) => Column::Packed { offsets: offsets.into(), entries: small.into() },
-            None => Column::Sparse { offsets: offsets.into(), entries: entries.into() },
+        // A vector that grows would hold up to twice the memory that is counted.
+        let mut small: Vec<u32> = Vec::with_capacity(entries.len());
+        small.extend(entries.iter().map_while(|(slot, value)| packed(*slot, *value)));
+        match small.len() == entries.len() {
+            true => Column::Packed { offsets: offsets.into(), entries: small.into() },
+            false => Column::Sparse { offsets: offsets.into(), entries: entries.into() },
         }
     }
 

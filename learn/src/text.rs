@@ -63,13 +63,14 @@ impl Analyzer {
     /// Gives every term of a text, shorter ones first.
     pub fn terms(&self, text: &str, mut each: impl FnMut(&str)) {
         let lowered;
-        let text = if self.lowercase {
+        let text = if self.lowercase && text.bytes().any(|byte| byte.is_ascii_uppercase() || !byte.is_ascii()) {
             lowered = text.to_lowercase();
             &lowered
         } else {
             text
         };
         let mut words: Vec<&str> = match &self.pattern {
+            None if text.is_ascii() => ascii_words(text),
             None => text.unicode_words().collect(),
             Some(pattern) if pattern.captures_len() > 1 => {
                 pattern.captures_iter(text).filter_map(|found| Some(found.get(1)?.as_str())).collect()
@@ -95,6 +96,29 @@ impl Analyzer {
             }
         }
     }
+}
+
+/// The words that UAX 29 finds in ASCII: runs of letters, digits and `_`, which go on over some marks between two letters or
+/// two digits, and are not `_` alone.
+fn ascii_words(text: &str) -> Vec<&str> {
+    let bytes = text.as_bytes();
+    let between = |at: usize, is: fn(&u8) -> bool| at > 0 && is(&bytes[at - 1]) && bytes.get(at + 1).is_some_and(is);
+    let within = |at: usize| match bytes[at] {
+        byte if byte.is_ascii_alphanumeric() => true,
+        b'.' | b'\'' => between(at, u8::is_ascii_alphabetic) || between(at, u8::is_ascii_digit),
+        b':' => between(at, u8::is_ascii_alphabetic),
+        b',' | b';' => between(at, u8::is_ascii_digit),
+        byte => byte == b'_',
+    };
+    let (mut words, mut start) = (Vec::with_capacity(32), 0);
+    while start < bytes.len() {
+        let end = (start..bytes.len()).find(|at| !within(*at)).unwrap_or(bytes.len());
+        if bytes[start..end].iter().any(|byte| *byte != b'_') {
+            words.push(&text[start..end]);
+        }
+        start = end + 1;
+    }
+    words
 }
 
 #[cfg(test)]
@@ -127,5 +151,17 @@ mod tests {
         assert_eq!(terms(&group, "so #Good and #cheap"), ["Good", "cheap"]);
         assert!(Analyzer::new(&Analysis { pattern: Some("(".into()), ..Analysis::default() }).is_err());
         assert!(Analyzer::new(&Analysis { ngrams: (2, 1), ..Analysis::default() }).is_err());
+    }
+
+    #[test]
+    fn ascii_has_the_words_of_unicode() {
+        let check = |text: String| assert_eq!(ascii_words(&text), text.unicode_words().collect::<Vec<_>>(), "{text:?}");
+        let signs = ['a', '7', '_', '.', '\'', ':', ',', ';', ' ', '\n'];
+        for number in 0..100_000_usize {
+            check([1_usize, 10, 100, 1_000, 10_000].into_iter().map(|place| signs[number / place % 10]).collect());
+        }
+        for sign in (0..128_u8).map(char::from) {
+            check(format!("{sign}a{sign}B{sign}1{sign}2{sign}c {sign}"));
+        }
     }
 }

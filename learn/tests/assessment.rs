@@ -11,7 +11,7 @@ use sheaf_learn::math::sigmoid;
 use sheaf_learn::metrics::assess::{Assessed, Assessment};
 use sheaf_learn::metrics::intervals::Difference;
 use sheaf_learn::model::{LinearModel, Model, Task};
-use sheaf_learn::shard::{Column, Segment};
+use sheaf_learn::shard::{Column, EncodedShard, Segment};
 
 const NAMES: [&str; 3] = ["a", "b", "lot"];
 
@@ -32,7 +32,19 @@ fn model() -> Model {
 
 #[test]
 fn penalties_in_one_pass_give_the_models_of_single_fits() {
-    let shards = rows(3_000, Segment::Train).shards(256);
+    assert_penalties(&rows(3_000, Segment::Train).shards(256));
+}
+
+#[test]
+fn so_do_many_rows_that_are_asked_roughly_and_those_for_which_that_is_not_enough() {
+    let mut rows = rows(30_000, Segment::Train);
+    assert_penalties(&rows.shards(4_000));
+    // No row of the first Hessians has it.
+    rows.columns[2] = Column::F64((0..30_000).map(|row| f64::from(u8::from(row % 4_000 > 3_500))).collect());
+    assert_penalties(&rows.shards(4_000));
+}
+
+fn assert_penalties(shards: &[EncodedShard]) {
     let penalties = [(0.0, 1.0), (0.0, 0.0), (0.0, 1e-7), (0.0, 1e-4), (0.0, 0.01), (1e-5, 0.0), (0.02, 0.01), (5.0, 0.0)];
     for algorithm in ["logistic_regression", "linear_regression"] {
         for shared in [json!({}), json!({"standardization": false, "fit_intercept": false}), json!({"solver": "lbfgs"})] {
@@ -42,9 +54,9 @@ fn penalties_in_one_pass_give_the_models_of_single_fits() {
                 params
             });
             let together = program("penalties", json!({"algorithm": algorithm, "each": each}), &NAMES);
-            let together = assert_independent_of_workers(&*together, &shards);
+            let together = assert_independent_of_workers(&*together, shards);
             for (params, found) in each.iter().zip(together.as_array().unwrap()) {
-                let alone = run(&*program(algorithm, params.clone(), &NAMES), &shards);
+                let alone = run(&*program(algorithm, params.clone(), &NAMES), shards);
                 let of = |fit: &Value, at: usize| fit["model"]["linear"]["coefficients"][at].as_f64().unwrap();
                 assert!((0..3).all(|at| (of(found, at) - of(&alone, at)).abs() < 1e-6), "{params}: {found} beside {alone}");
             }

@@ -233,3 +233,20 @@ fn separated_classes_are_told() {
         );
     }
 }
+
+/// Too wide for Newton's steps from the start, and so nearly dependent that L-BFGS crawls.
+#[test]
+fn newton_takes_over_where_lbfgs_is_slow() {
+    let mut data = Data::csv("tests/data/breast_cancer.csv");
+    for j in 0..40 {
+        let product = data.columns[j % 30].iter().zip(&data.columns[j / 30]).map(|(a, b)| a * b).collect();
+        data.columns.push(product);
+        data.names.push(format!("product {j}"));
+    }
+    let [auto, lbfgs, newton] = ["auto", "lbfgs", "newton"].map(|solver| {
+        data.fit("logistic_regression", json!({"solver": solver, "l2": 1e-6, "tolerance": 1e-10, "max_iterations": 150})).0
+    });
+    assert!(auto.converged && newton.converged && !lbfgs.converged);
+    assert!((101..125).contains(&auto.iterations), "100 steps of L-BFGS and a few of Newton's: {}", auto.iterations);
+    assert!((auto.loss - newton.loss).abs() < 1e-8, "{} and {}", auto.loss, newton.loss);
+}

@@ -172,6 +172,10 @@ fn variants(name: &str, schema: &Schema) -> Vec<Value> {
         "power" => vec![json!({"family": "yeo-johnson"}), json!({"family": "box-cox"})],
         "strata" => vec![json!({"seed": 1, "shares": [0.2, 0.5], "limit": 2})],
         "relations" => vec![json!({"limit": 100}), json!({"limit": 1})],
+        "word_vectors" => vec![json!({
+            "column": "x", "analysis": {"lowercase": true, "ngrams": [1, 1]}, "size": 2, "window": 2, "negative": 2, "least_times": 1,
+            "most_words": 10, "sample": 0.0, "epochs": 1, "learning_rate": 0.025, "seed": 7,
+        })],
         "words" => {
             let analysis = json!({"lowercase": true, "ngrams": [1, 2]});
             vec![json!({"analysis": analysis, "least_texts": 1, "most_share": 1.0, "most_terms": 10})]

@@ -1,5 +1,6 @@
 //! Examples of Spark's guide to its ML library (<https://spark.apache.org/docs/latest/ml-features.html>, ml-statistics.html) as job files and
-//! queries, with the values that the guide gives.
+//! queries, with the values that the guide gives. Where it gives none, or other rows stand in for its files, they are scikit-learn's
+//! and SciPy's: `python tests/reference/make_spark_examples.py`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Value, json};
@@ -233,7 +234,8 @@ tune: {space: {train.l2: [0.1, 0.01], train.fitIntercept: [false, true], train.l
     let trials = searched(&sheaf, drawn)["tune"]["trials"].take();
     let penalties: Vec<f64> =
         trials.as_array().unwrap().iter().map(|trial| trial["settings"]["train.l2"].as_f64().unwrap()).collect();
-    assert!(penalties.len() == 5 && penalties.is_sorted() && (predicted(&sheaf)[0] - 21.0).abs() < 0.2, "{penalties:?}");
+    assert!(penalties.len() == 5 && penalties.is_sorted(), "{penalties:?}");
+    within(1e-6, &predicted(&sheaf), &[20.996894149729766]);
 }
 
 /// Spark's scalers do not centre. scikit-learn 1.9: RobustScaler(with_centering=False), StandardScaler(with_mean=False).
@@ -384,4 +386,60 @@ fn tests_in_sql_are_those_of_scipy() {
     let rows = query(&[("t", table.as_str())], &format!("SELECT {} FROM t", calls.join(", ")));
     let found: Vec<f64> = rows[0].as_array().unwrap().iter().filter_map(Value::as_f64).collect();
     close(&found, &cases.map(|(_, value)| value));
+}
+
+/// Both halves of the example: the binomial family, and the multinomial one over the same two classes.
+#[test]
+fn logistic_regression_with_elastic_net() {
+    let sheaf = sheaf();
+    sheaf.write("t.csv", &sixty("label", |id, x, _| u8::from(x + id % 9 > 14).to_string()));
+    sheaf.write("new.csv", NEW);
+    let losses = ["binary", "multiclass"].map(|task| {
+        let train =
+            format!("train: {{algorithm: logistic_regression, task: {task}, l1: 0.24, l2: 0.06, standardization: false}}");
+        let result = searched(&sheaf, &format!("{train}\nevaluate: {{metrics: [log_loss]}}"));
+        result["metrics"]["train"]["log_loss"].as_f64().unwrap()
+    });
+    within(1e-5, &losses, &[0.20772573443296938, 0.20556881609881306]);
+}
+
+/// The winner of the guide's grid on the last fifth of the rows, and what it predicts once it has learnt from all.
+#[test]
+fn train_validation_split() {
+    let sheaf = sheaf();
+    let part = |id: u32| if id < 48 { "train" } else { "validation" };
+    sheaf.write("t.csv", &sixty("label,part", |id, x, y| format!("{},{}", x + 2 * y + id % 11, part(id))));
+    sheaf.write("new.csv", NEW);
+    let grid = "split: {column: part}\ntrain: {algorithm: linear_regression, standardization: false}
+tune: {metric: rmse, space: {train.l2: [0.1, 0.01], train.fitIntercept: [false, true], train.l1: [0, 0.05, 0.1]}}";
+    within(1e-5, &[searched(&sheaf, grid)["metrics"]["validation"]["rmse"].as_f64().unwrap()], &[3.056525938959955]);
+    within(1e-5, &predicted(&sheaf), &[12.736480843247382, 30.749567201705712, 56.775281789324225, 18.70872891917674]);
+}
+
+/// Of columns with 23, 10 and 11 values one has categories, which are shown as text.
+#[test]
+fn vector_indexer() {
+    let table = sixty("ten,eleven", |id, _, _| format!("{},{}", f64::from(id % 10) / 2.0, id % 11));
+    let rows = features(&table, "[{VectorIndexer: {inputCols: [x, ten, eleven], maxCategories: 10}}]", "");
+    assert_eq!(
+        (rows[3]["x"].as_f64(), rows[3]["ten"].as_str(), rows[3]["eleven"].as_f64()),
+        (Some(21.0), Some("1.5"), Some(3.0))
+    );
+}
+
+/// Spark's own numbers are random. What it promises: three of them, the mean over the words, of which unknown ones count as zeros.
+#[test]
+fn word2vec() {
+    let table = "text,label,part\nHi I heard about Spark,1,train\nI wish Java could use case classes,1,train\n\
+                 Logistic regression models are neat,1,train\nHi,0,test\nI,0,test\nheard,0,test\nabout,0,test\nSpark,0,test\n\
+                 Hi stranger,0,test\n?,0,test\n,0,test\n";
+    let more = "columns: {target: label}\nsplit: {column: part}\ntrain: {algorithm: linear_regression}\n";
+    let rows = features(table, "[{Word2Vec: {inputCol: text, vectorSize: 3, minCount: 0}}]", more);
+    assert!(rows[0].get("text_4").is_none());
+    for name in ["text_1", "text_2", "text_3"] {
+        let found = column(&rows, name);
+        assert!(found[..8].iter().all(|x| *x != 0.0), "{found:?}");
+        close(&found[..1], &[found[3..8].iter().sum::<f64>() / 5.0]);
+        close(&found[8..], &[found[3] / 2.0, 0.0, 0.0]);
+    }
 }

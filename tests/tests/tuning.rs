@@ -65,6 +65,25 @@ fn the_same_on_any_cluster() {
 }
 
 #[test]
+fn trees_that_cannot_win_give_up_and_the_winner_stays() {
+    let sheaf = sheaf();
+    let run = |prune: bool, workers: &str| {
+        let job = json!({
+            "version": 1, "name": "tuned", "tables": {"rows": "data/"}, "split": {"validation": 0.3},
+            "columns": {"target": "label", "key": "id", "ignore": ["price", "part"]},
+            "train": {"algorithm": "gradient_boosting", "objective": "binary", "trees": 25, "max_leaves": 2},
+            "tune": {"metric": "log_loss", "prune": prune, "space": {"train.learning_rate": [0.01, 0.02, 0.03, 0.04, 0.001, 0.05]}},
+        });
+        sheaf.write("job.yaml", &job.to_string());
+        sheaf.run_job("job.yaml", "store", &["--workers", workers]).json()
+    };
+    let (pruned, whole) = (run(true, "2"), run(false, "1"));
+    let last = |result: &Value| json!(["trial", "state", "after"].map(|key| &result["tune"]["trials"][5][key]));
+    assert_eq!((last(&pruned), last(&whole)), (json!([5, "stopped", "20 trees"]), json!([5, "done", null])));
+    assert_eq!((&pruned["tune"]["best"], &pruned["model"]["sha256"]), (&json!(6), &whole["model"]["sha256"]));
+}
+
+#[test]
 fn a_worker_dies_every_two_seconds_and_the_coordinator_twice() {
     let expected = essence(sheaf().run_job("job.yaml", "store", &["--workers", "1"]).json());
     let mut cluster = Cluster::start(Path::new(PROGRAM), Setup::workers(2).coordinator(&["--checkpoint-every", "1ms"]));
@@ -162,7 +181,12 @@ fn the_example_runs_and_its_report_has_every_part() {
     let sheaf = Sheaf::new(PROGRAM);
     sheaf.write("tuned.yaml", include_str!("../../examples/card-fraud/tuned.yaml"));
     sheaf.run(&["data", "generate", "card-fraud", "--rows", "30000", "--seed", "7", "--out", "data/transactions"]).succeeded();
-    let result = sheaf.run_job("tuned.yaml", "store", &["--set", "train.trees=18", "--report", "report.html"]).json();
+    let [one, _, three, _] = Shape::all();
+    let result = one.run_job(&sheaf, "tuned.yaml", "store", &["--set", "train.trees=18", "--report", "report.html"]).json();
+    // Explanations are no part of the model.
+    let other =
+        three.run_job(&sheaf, "tuned.yaml", "other", &["--set", "train.trees=18", "--set", "evaluate.explain=false"]).json();
+    assert_eq!((&other["model"]["sha256"], &other["metrics"]), (&result["model"]["sha256"], &result["metrics"]));
     assert_eq!(json!([result["limits"][0]["passed"], result["model"]["version"]]), json!([true, 1]));
     let page = std::fs::read_to_string(sheaf.folder().join("report.html")).unwrap();
     for part in ["12 trials (halving)", "the greatest saved", "95 % intervals", "disparate_impact", "Mean prediction by amount"] {

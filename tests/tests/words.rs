@@ -93,3 +93,24 @@ fn stop_words_are_those_of_the_language() {
     let words: Vec<&str> = row["text"].as_array().unwrap().iter().filter_map(|word| word["word"].as_str()).collect();
     assert_eq!(words, ["brot", "suppe", "the"]);
 }
+
+#[test]
+fn word_vectors_are_the_same_on_any_cluster_and_score_new_texts() {
+    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    reviews(&sheaf);
+    sheaf.write("new.csv", "id,text\n0,\"The soup was tasty, and the soup was crisp. Visit us!\"\n1,\"The soup was cold, and the soup was stale. Visit us!\"\n");
+    let job = JOB.replace("STEP", "{word2vec: {columns: text, vector_size: 24, min_count: 40, sample: 0, epochs: 1}}");
+    sheaf.write(
+        "job.yaml",
+        &format!("{job}shard_rows: 300\npredict: {{tables: {{reviews: new.csv}}, to: out/}}\n")
+            .replace("logistic_regression", "logistic_regression, l2: 0.001"),
+    );
+    let results = Shape::two().map(|shape| shape.run_job(&sheaf, "job.yaml", &format!("store{}", shape.workers), &[]).json());
+    assert_eq!(results[0]["model"]["sha256"], results[1]["model"]["sha256"]);
+    assert!(results[0]["metrics"]["test"]["auc"].as_f64().unwrap() > 0.85, "{}", results[0]["metrics"]);
+    let good = "SELECT id FROM t WHERE probability > 0.5";
+    assert_eq!(
+        sheaf.run(&["sql", good, "--table", "t=out", "--workers", "1", "-o", "json"]).succeeded().json(),
+        json!({"id": 0})
+    );
+}

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use sheaf_learn::shard::Column;
 use sheaf_records::fault::Fault;
 use sheaf_runtime::memory::{Grant, MemoryBudget};
 
@@ -41,6 +42,10 @@ struct Part {
 }
 
 impl Part {
+    fn holds_texts(&self) -> bool {
+        self.shards.values().any(|entry| matches!(entry, Entry::Memory { values: Values::Column(Column::Bytes { .. }), .. }))
+    }
+
     fn is_needed(&self, index: u32) -> bool {
         self.needed.iter().any(|ranges| ranges.iter().any(|range| range.contains(&index)))
     }
@@ -259,9 +264,12 @@ impl ShardCache {
             }
             let mut parts = self.parts();
             let idle = parts.iter().find(|(_, part)| part.users == 0).map(|(key, _)| Arc::clone(key))?;
-            let forgotten = parts.remove(&idle);
+            // Texts of several columns share pages: none of these is free before all have gone.
+            let forgotten: Vec<(PartKey, Part)> =
+                parts.extract_if(.., |key, part| *key == idle || (part.users == 0 && part.holds_texts())).collect();
             drop(parts);
             drop(forgotten);
+            give_back();
         }
     }
 
@@ -284,11 +292,21 @@ impl ShardCache {
     }
 }
 
+/// Gives free pages back to the system. Forgotten parts leave holes between those that stay, too small for larger ones.
+fn give_back() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        // SAFETY: GNU's C library has it so; it touches free memory only, under the allocator's own locks.
+        unsafe extern "C" {
+            safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
+        }
+        malloc_trim(0);
+    }
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_learn::shard::Column;
-
     use super::*;
 
     const BYTES: u64 = 800;

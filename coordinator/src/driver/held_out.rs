@@ -12,6 +12,7 @@ use sheaf_learn::metrics::Metric;
 use sheaf_learn::metrics::assess::{Assessed, Measured};
 use sheaf_learn::model::{Fitted, Model, Task};
 use sheaf_learn::shard::Segment;
+use sheaf_learn::trees::outlook;
 use sheaf_records::fault::Fault;
 
 use super::lane::Lane;
@@ -22,6 +23,9 @@ use super::{decide, run};
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Tested {
     pub iterations: u32,
+    /// It could not have won, and was not trained to its end.
+    #[serde(default)]
+    pub gave_up: bool,
     pub measured: Measured,
     pub warnings: Vec<String>,
     /// The document with its features and itself, where a threshold or a calibration is still to be chosen by it.
@@ -78,7 +82,14 @@ impl HeldOut {
                     let documents = &lane.driver.context.documents;
                     let model =
                         if self.job.evaluate.chooses() { Some(documents.put(&(&scoring, &fitted.model)).await?) } else { None };
-                    out.push(Tested { iterations: fitted.iterations, measured, warnings: fitted.warnings.clone(), model });
+                    let gave_up = !fitted.converged && learners[0].params.contains_key(outlook::NAME);
+                    out.push(Tested {
+                        iterations: fitted.iterations,
+                        gave_up,
+                        measured,
+                        warnings: fitted.warnings.clone(),
+                        model,
+                    });
                 }
             }
         }

@@ -3,8 +3,8 @@
 use arrow::array::{Array, ArrayRef, AsArray, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::Float64Type;
+use sheaf_learn::lexicon::Lexicon;
 use sheaf_learn::shard::NULL;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::features::FitError;
 use crate::features::kinds::Type;
@@ -56,61 +56,17 @@ pub(crate) fn distinct_texts(array: &ArrayRef, ty: Type) -> Result<Coded, FitErr
 
 /// Numbers distinct values in the order in which they come: the code of every row and the first row of every code.
 fn number<'a>(array: &ArrayRef, value: impl Fn(usize) -> &'a [u8]) -> (Vec<u32>, Vec<u32>) {
-    let mut known = Known { slots: vec![NULL; 64], firsts: Vec::new() };
+    let (mut known, mut firsts) = (Lexicon::default(), Vec::new());
     let mut codes = Vec::with_capacity(array.len());
-    let mut last = None;
+    let nulls = array.nulls();
     for row in 0..array.len() {
-        if array.is_null(row) {
-            codes.push(NULL);
-            continue;
+        let code = if nulls.is_some_and(|nulls| nulls.is_null(row)) { NULL } else { known.code(value(row)) };
+        if code as usize == firsts.len() {
+            firsts.push(row as u32);
         }
-        let code = match last {
-            Some((bytes, code)) if bytes == value(row) => code,
-            _ => known.code(row as u32, &value),
-        };
-        last = Some((value(row), code));
         codes.push(code);
     }
-    (codes, known.firsts)
-}
-
-/// An open table of codes; values are found by the first row that has them.
-struct Known {
-    slots: Vec<u32>,
-    firsts: Vec<u32>,
-}
-
-impl Known {
-    fn code<'a>(&mut self, row: u32, value: impl Fn(usize) -> &'a [u8]) -> u32 {
-        if self.firsts.len() * 2 > self.slots.len() {
-            self.grow(&value);
-        }
-        let bytes = value(row as usize);
-        let at = self.slot(bytes, |code| value(self.firsts[code as usize] as usize) == bytes);
-        if self.slots[at] == NULL {
-            self.slots[at] = self.firsts.len() as u32;
-            self.firsts.push(row);
-        }
-        self.slots[at]
-    }
-
-    /// The slot that holds the value, or the empty one where it belongs.
-    fn slot(&self, bytes: &[u8], same: impl Fn(u32) -> bool) -> usize {
-        let mask = self.slots.len() - 1;
-        let mut at = xxh3_64(bytes) as usize & mask;
-        while self.slots[at] != NULL && !same(self.slots[at]) {
-            at = (at + 1) & mask;
-        }
-        at
-    }
-
-    fn grow<'a>(&mut self, value: impl Fn(usize) -> &'a [u8]) {
-        self.slots = vec![NULL; self.slots.len() * 4];
-        for (code, first) in self.firsts.iter().enumerate() {
-            let at = self.slot(value(*first as usize), |_| false);
-            self.slots[at] = code as u32;
-        }
-    }
+    (codes, firsts)
 }
 
 #[cfg(test)]

@@ -2,38 +2,39 @@
 
 use arrow::array::ArrayRef;
 use sheaf_job::features::op::Hashed;
-use sheaf_learn::murmur3::feature_slot;
+use sheaf_learn::murmur3::Prefix;
 
 use crate::features::kinds::Type;
 use crate::features::render::each_text;
+
+/// Rows that are hashed together: their cells stay in the cache from column to column.
+const BLOCK: usize = 512;
 
 /// Row `i` has entries `offsets[i]..offsets[i + 1]` of (slot, value), slots ascending; values that
 /// cancel out leave no entry.
 pub(crate) fn apply(step: &Hashed, columns: &[(ArrayRef, Type)], rows: usize) -> (Vec<u32>, Vec<(u32, f32)>) {
     // A place for each column in every row, filled from the front.
     let room = columns.len();
-    let mut cells = vec![(0, 0.0); rows * room];
-    let mut filled = vec![0; rows];
-    let mut key = String::new();
-    for (name, (array, ty)) in step.columns.iter().zip(columns) {
-        key.clear();
-        key.extend([name.as_str(), "="]);
-        let start = key.len();
-        each_text(array, *ty, |row, text| {
-            if let Some(text) = text {
-                key.truncate(start);
-                key.push_str(&text);
-                cells[row * room + filled[row]] = feature_slot(key.as_bytes(), step.size);
-                filled[row] += 1;
-            }
-        });
-    }
+    let mut cells = vec![(0, 0.0); rows.min(BLOCK) * room];
+    let prefixes: Vec<Prefix> = step.columns.iter().map(|name| Prefix::new(format!("{name}=").as_bytes())).collect();
     let mut offsets = Vec::with_capacity(rows + 1);
-    let mut entries = Vec::with_capacity(filled.iter().sum());
+    let mut entries = Vec::with_capacity(columns.iter().map(|(array, _)| array.len() - array.null_count()).sum());
     offsets.push(0);
-    for (row, filled) in filled.into_iter().enumerate() {
-        append(&mut cells[row * room..row * room + filled], &mut entries);
-        offsets.push(entries.len() as u32);
+    for first in (0..rows).step_by(BLOCK) {
+        let mut filled = vec![0_usize; BLOCK.min(rows - first)];
+        for (prefix, (array, ty)) in prefixes.iter().zip(columns) {
+            let block = array.slice(first, filled.len());
+            each_text(&block, *ty, |row, text| {
+                if let Some(text) = text {
+                    cells[row * room + filled[row]] = prefix.slot(text.as_bytes(), step.size);
+                    filled[row] += 1;
+                }
+            });
+        }
+        for (row, filled) in filled.into_iter().enumerate() {
+            append(&mut cells[row * room..row * room + filled], &mut entries);
+            offsets.push(entries.len() as u32);
+        }
     }
     (offsets, entries)
 }
@@ -46,6 +47,33 @@ pub(super) fn append(cells: &mut [(u32, f32)], entries: &mut Vec<(u32, f32)>) {
         let sum: f32 = chunk.iter().map(|(_, v)| v).sum();
         if sum != 0.0 {
             entries.push((chunk[0].0, sum));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::StringArray;
+    use sheaf_learn::murmur3::feature_slot;
+
+    use super::*;
+
+    #[test]
+    fn rows_of_all_blocks_have_their_own_entries() {
+        let rows = 2 * BLOCK + 3;
+        let value = |row: usize| (row % 7 != 3).then(|| format!("v{row}"));
+        let array: ArrayRef = Arc::new((0..rows).map(value).collect::<StringArray>());
+        let step = Hashed { columns: vec!["a".into(), "long".into()], size: 5, output: "hashed".into() };
+        let (offsets, entries) = apply(&step, &[(Arc::clone(&array), Type::Text), (array, Type::Text)], rows);
+        assert_eq!(offsets.len(), rows + 1);
+        for (row, ends) in offsets.windows(2).enumerate() {
+            let cell = |name: &String| value(row).map(|text| feature_slot(format!("{name}={text}").as_bytes(), step.size));
+            let mut cells: Vec<(u32, f32)> = step.columns.iter().filter_map(cell).collect();
+            let mut expected = Vec::new();
+            append(&mut cells, &mut expected);
+            assert_eq!(expected, &entries[ends[0] as usize..ends[1] as usize]);
         }
     }
 }

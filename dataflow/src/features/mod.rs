@@ -3,6 +3,7 @@
 
 pub(crate) mod date_parts;
 pub(crate) mod distinct;
+pub(crate) mod embed;
 pub(crate) mod expression;
 pub(crate) mod hash;
 pub(crate) mod impute;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use datafusion::prelude::SessionContext;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use sheaf_job::features::Op;
 use sheaf_job::features::op::SqlColumn;
 use sheaf_job::features::zone::Zone;
 
+use crate::features::embed::Embedder;
 use crate::features::expression::{self, Compiled};
 use crate::features::kinds::beyond;
 use crate::features::lookup::{SlotLookup, TableLookup};
@@ -32,6 +33,7 @@ pub(crate) type Columns = BTreeMap<String, Values>;
 /// An operation with the types of the columns that it reads. Its values depend on nothing else.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Typed {
+    #[serde(serialize_with = "briefly")]
     op: Op,
     reads: Vec<Type>,
     /// Which step it is of.
@@ -40,6 +42,16 @@ pub(crate) struct Typed {
     /// Place of the step in the job file, for messages.
     #[serde(skip)]
     place: String,
+}
+
+/// An operation as it stands in the name of every column that it makes: word vectors by their digest.
+fn briefly<S: Serializer>(op: &Op, serializer: S) -> Result<S::Ok, S::Error> {
+    match op {
+        Op::Embed(embed) => {
+            (&embed.column, &embed.analysis, embed.vectors.digest().to_string(), &embed.outputs).serialize(serializer)
+        }
+        other => other.serialize(serializer),
+    }
 }
 
 /// Operations of fitted steps in order, and which of them make each column.
@@ -158,6 +170,7 @@ pub(crate) enum Ready {
     Slots(SlotLookup),
     Table(TableLookup),
     Words(WordCounter),
+    Embed(Embedder),
     Plain(Op),
 }
 
@@ -173,6 +186,7 @@ pub(crate) fn compile(ops: Vec<Typed>, session: &SessionContext) -> Result<Vec<R
         Op::Slots(slots) => Ok(Ready::Slots(SlotLookup::new(slots))),
         Op::Table(table) => Ok(Ready::Table(TableLookup::new(table))),
         Op::Words(words) => Ok(Ready::Words(WordCounter::new(words)?)),
+        Op::Embed(embed) => Ok(Ready::Embed(Embedder::new(embed)?)),
         other => Ok(Ready::Plain(other)),
     };
     ops.into_iter().map(ready).collect()
@@ -203,6 +217,11 @@ pub(crate) fn run(ops: &[Ready], columns: &mut Columns, rows: &Rows<'_>) -> Resu
                 let (array, ty) = plain(columns, counter.column())?;
                 let (offsets, entries) = counter.encode(&array, ty);
                 (counter.column(), Values::Sparse(offsets, entries))
+            }
+            Ready::Embed(embedder) => {
+                let (array, ty) = plain(columns, embedder.column())?;
+                columns.extend(embedder.encode(&array, ty));
+                continue;
             }
             Ready::Plain(op) => {
                 run_plain(op, columns, rows.count)?;
@@ -265,7 +284,7 @@ fn run_plain(op: &Op, columns: &mut Columns, rows: usize) -> Result<(), FitError
             return Ok(());
         }
         // Compiled, and so not met here.
-        Op::Sql(_) | Op::Slots(_) | Op::Table(_) | Op::Words(_) => return Ok(()),
+        Op::Sql(_) | Op::Slots(_) | Op::Table(_) | Op::Words(_) | Op::Embed(_) => return Ok(()),
     };
     columns.insert(column.clone(), values);
     Ok(())

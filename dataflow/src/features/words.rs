@@ -1,9 +1,8 @@
 //! Texts as sparse rows: terms are looked up or hashed, counted, weighted, and the row is brought to its length.
 
-use std::collections::HashMap;
-
 use arrow::array::ArrayRef;
 use sheaf_job::features::op::{Counted, Norm, Terms, Words};
+use sheaf_learn::lexicon::Lexicon;
 use sheaf_learn::math;
 use sheaf_learn::murmur3::feature_slot;
 use sheaf_learn::text::Analyzer;
@@ -16,16 +15,18 @@ pub(crate) struct WordCounter {
     words: Words,
     analyzer: Analyzer,
     /// Slot of each known term.
-    index: HashMap<String, u32>,
+    index: Lexicon,
 }
 
 impl WordCounter {
     pub(crate) fn new(mut words: Words) -> Result<Self, FitError> {
         let analyzer = Analyzer::new(&words.analysis).map_err(|e| FitError::Data(format!("column `{}`: {e}", words.column)))?;
-        let index = match &mut words.terms {
-            Terms::Known(terms) => std::mem::take(terms).into_iter().zip(0..).collect(),
-            Terms::Hashed { .. } => HashMap::new(),
-        };
+        let mut index = Lexicon::default();
+        if let Terms::Known(terms) = &mut words.terms {
+            for term in std::mem::take(terms) {
+                index.push(term.as_bytes());
+            }
+        }
         Ok(Self { words, analyzer, index })
     }
 
@@ -41,7 +42,7 @@ impl WordCounter {
             cells.clear();
             if let Some(text) = text {
                 self.analyzer.terms(&text, |term| match self.words.terms {
-                    Terms::Known(_) => cells.extend(self.index.get(term).map(|slot| (*slot, 1.0))),
+                    Terms::Known(_) => cells.extend(self.index.find(term.as_bytes()).map(|slot| (slot, 1.0))),
                     Terms::Hashed { size, signed } => {
                         let (slot, sign) = feature_slot(term.as_bytes(), size);
                         cells.push((slot, if signed { sign } else { 1.0 }));

@@ -12,7 +12,7 @@ use datafusion::prelude::SessionContext;
 use sheaf_job::features::frame::meant;
 use sheaf_learn::hash::ValueHasher;
 use sheaf_learn::shard::{Column, EncodedShard, Frame, Schema, Segment};
-use sheaf_learn::statistics::profile::shortened;
+use sheaf_learn::statistics::profile::{is_long, shortened};
 
 use crate::features::distinct::distinct_texts;
 use crate::features::expression::{self, Compiled};
@@ -237,7 +237,7 @@ impl CompiledView {
             Source::Feature => match columns.get(&output.name) {
                 Some(Values::Code(codes)) => Ok(Column::Code(grouped.pick(codes.len(), |row| codes[row]).into())),
                 Some(Values::Sparse(offsets, entries)) => {
-                    let (offsets, entries) = grouped.apply_sparse(offsets.clone(), entries.clone());
+                    let (offsets, entries) = grouped.apply_sparse(offsets, entries);
                     Ok(Column::sparse(offsets, entries))
                 }
                 _ => number(&output.name),
@@ -246,7 +246,7 @@ impl CompiledView {
                 let (array, ty) = plain(columns, name)?;
                 let (codes, mut values) = distinct_texts(&array, ty)?;
                 if matches!(&output.source, Source::Glimpse(_)) {
-                    values.iter_mut().for_each(|value| *value = shortened(value).into());
+                    values.iter_mut().filter(|value| is_long(value)).for_each(|value| *value = shortened(value).into());
                 }
                 Ok(Column::Bytes { codes: grouped.apply(codes).into(), values: values.into() })
             }

@@ -30,6 +30,8 @@ fn job_of(step: &str) -> Job {
         "rename" => ("a", "a: c"),
         "count_encode" | "one_hot" | "ordinal" | "target_encode" | "woe" | "count_words" | "tf_idf" => ("city", "columns: city"),
         "hash" | "hash_words" => ("city", "columns: city, size: 16"),
+        "word2vec" => ("city", "columns: city, vector_size: 3, sample: 0, epochs: 1"),
+        "categorize" => ("a, b", "columns: [a, b], max_categories: 6"),
         "cyclical" | "date_parts" => ("since", "columns: since, parts: [month, day_of_week]"),
         other => panic!("say how `{other}` is tried"),
     };

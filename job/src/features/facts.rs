@@ -12,6 +12,7 @@ use sheaf_learn::statistics::power::{ColumnPower, Family, PowerOutput};
 use sheaf_learn::statistics::quantiles::{ColumnQuantiles, QuantilesOutput};
 use sheaf_learn::statistics::relations::{Relation, RelationsOutput};
 use sheaf_learn::statistics::vocabulary::VocabularyOutput;
+use sheaf_learn::statistics::word_vectors::{self, Asked, WordVectorsOutput};
 use sheaf_learn::statistics::words::{Chosen, ColumnWords, WordsOutput};
 
 use super::steps::target_encode;
@@ -57,6 +58,10 @@ pub enum Statistic {
         /// What to do about more.
         advice: Option<&'static str>,
     },
+    /// The distinct values of columns that have no more than so many.
+    FewValues(u64),
+    /// Vectors of the words of one column.
+    WordVectors(Box<Asked>),
     /// The terms of texts.
     Words(Chosen),
     /// The target where each distinct value stands, by fold ([`super::op::Crossed`]).
@@ -80,6 +85,8 @@ impl Statistic {
             Statistic::Quantiles(probabilities) => ("quantiles", json!({"probabilities": probabilities, "segment": "train"})),
             Statistic::Values { limit, advice: None } => ("vocabulary", json!({"limit": limit, "segment": "train"})),
             Statistic::Values { limit, advice } => ("vocabulary", json!({"limit": limit, "segment": "train", "advice": advice})),
+            Statistic::FewValues(limit) => ("vocabulary", json!({"limit": limit, "segment": "train", "only_few": true})),
+            Statistic::WordVectors(asked) => (word_vectors::NAME, json!(asked)),
             Statistic::Words(chosen) => ("words", json!(chosen)),
             Statistic::Power(family) => ("power", json!({"family": family})),
             Statistic::Covariance => ("covariance", json!({})),
@@ -94,6 +101,7 @@ impl Statistic {
     pub fn reads_text(&self, column: &str) -> bool {
         match self {
             Statistic::Values { .. } | Statistic::Words(_) | Statistic::Targets { .. } => true,
+            Statistic::FewValues(_) | Statistic::WordVectors(_) => true,
             Statistic::Relations { texts, .. } => texts.iter().any(|text| text == column),
             _ => false,
         }
@@ -137,6 +145,7 @@ enum Answer {
     Quantiles(Vec<ColumnQuantiles>),
     Values(Vec<Seen>),
     Words(Vec<ColumnWords>),
+    WordVectors(WordVectorsOutput),
     Targets(Vec<ColumnTargets>),
     Power(Vec<ColumnPower>),
     Covariance(CovarianceOutput),
@@ -160,10 +169,11 @@ impl<'a> Facts<'a> {
         let answer = match statistic {
             Statistic::Moments => Answer::Moments(moments(place, result)?),
             Statistic::Quantiles(_) => Answer::Quantiles(read::<QuantilesOutput>(place, result)?.columns),
-            Statistic::Values { .. } => Answer::Values(vocabulary(place, result)?),
+            Statistic::Values { .. } | Statistic::FewValues(_) => Answer::Values(vocabulary(place, result)?),
             Statistic::Power(_) => Answer::Power(read::<PowerOutput>(place, result)?.columns),
             Statistic::Covariance => Answer::Covariance(read(place, result)?),
             Statistic::Relations { .. } => Answer::Relations(read::<RelationsOutput>(place, result)?.columns),
+            Statistic::WordVectors(_) => Answer::WordVectors(read(place, result)?),
             Statistic::Words(_) => Answer::Words(read::<WordsOutput>(place, result)?.columns),
             Statistic::Targets { .. } => Answer::Targets(read::<CategoryTargetsOutput>(place, result)?.columns),
         };
@@ -207,6 +217,15 @@ impl<'a> Facts<'a> {
         let Answer::Values(all) = &self.answer else { return Err(absent(self.place, column)) };
         let seen = self::column(self.place, all, column)?;
         if seen.values.is_empty() { Err(all_missing(self.place, column)) } else { Ok(seen) }
+    }
+
+    /// Distinct values of a column in bytewise order; none where it has too many.
+    ///
+    /// # Errors
+    /// It was not measured.
+    pub fn few_values(&self, column: &str) -> Result<Vec<String>, NotFitted> {
+        let Answer::Values(all) = &self.answer else { return Err(absent(self.place, column)) };
+        Ok(self::column(self.place, all, column)?.values.iter().map(|(value, _)| value.clone()).collect())
     }
 
     /// The power of a column.
@@ -307,6 +326,20 @@ impl<'a> Facts<'a> {
             )));
         }
         Ok(words)
+    }
+
+    /// Vectors of the words of a column.
+    ///
+    /// # Errors
+    /// It has none.
+    pub fn word_vectors(&self, column: &str) -> Result<&WordVectorsOutput, NotFitted> {
+        let Answer::WordVectors(found) = &self.answer else { return Err(absent(self.place, column)) };
+        if found.vectors.words().is_empty() {
+            return Err(self.refuse(&format!(
+                "no word of column `{column}` is left in the training texts: lower `min_count`, or look at `pattern` and `stop_words`"
+            )));
+        }
+        Ok(found)
     }
 
     /// Targets of the distinct values of a column.

@@ -2,9 +2,11 @@
 //! rows applies them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn::statistics::power::Family;
+use sheaf_learn::statistics::word_vectors::Vectors;
 use sheaf_learn::text::Analysis;
 
 use super::types::Type;
@@ -72,6 +74,8 @@ pub enum Op {
     Project(Project),
     /// New names, all at once.
     Rename(Vec<(String, String)>),
+    /// The mean of the vectors of a text's words as new columns.
+    Embed(Embed),
 }
 
 /// A column made by an expression.
@@ -152,6 +156,19 @@ pub struct Words {
     /// Length that a text's vector is divided by last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub norm: Option<Norm>,
+}
+
+/// Texts as the mean of their words' vectors. An unknown word counts as zeros; a missing text, or one without words, gives zeros.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Embed {
+    /// The column read.
+    pub column: String,
+    /// How words are taken from a text.
+    pub analysis: Analysis,
+    /// Shared, since operations are copied for each column that they make.
+    pub vectors: Arc<Vectors>,
+    /// The columns made, one for each number of a vector.
+    pub outputs: Vec<String>,
 }
 
 /// Slots of terms.
@@ -395,6 +412,7 @@ impl Op {
             Op::Affine(affine) => vec![&affine.column],
             Op::Slots(slots) => vec![&slots.column],
             Op::Words(words) => vec![&words.column],
+            Op::Embed(embed) => vec![&embed.column],
             Op::Table(table) => vec![&table.column],
             Op::Bins(bins) => vec![&bins.column],
             Op::Power(power) => vec![&power.column],
@@ -410,6 +428,7 @@ impl Op {
             Op::Sql(sql) => vec![&sql.column],
             Op::Indicate { output, .. } | Op::Part { output, .. } | Op::Element { output, .. } => vec![output],
             Op::Hash(hashed) => vec![&hashed.output],
+            Op::Embed(embed) => names(&embed.outputs),
             Op::Product(product) => vec![&product.output],
             Op::Project(project) => project.outputs.iter().map(|(output, _)| output.as_str()).collect(),
             Op::Rename(renamed) => renamed.iter().map(|(_, new)| new.as_str()).collect(),
@@ -438,6 +457,7 @@ impl Op {
             | Op::Power(_)
             | Op::Quantiles(_)
             | Op::Project(_)
+            | Op::Embed(_)
             | Op::Unit(_)
             | Op::Element { .. } => Some(Type::Float64),
             Op::Slots(_) | Op::Hash(_) | Op::Words(_) | Op::Rename(_) => None,

@@ -41,7 +41,7 @@ pub(super) const NORM: Range = Range::Word(&["l1", "l2", "none"]);
 /// One value, or several.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged)]
-enum Several<T> {
+pub(super) enum Several<T> {
     One(T),
     All(Vec<T>),
 }
@@ -87,27 +87,13 @@ pub(super) struct Spoken {
 impl Spoken {
     /// The text columns, and the operation of each without what is learnt; errors are noted.
     pub fn operations(&self, planner: &mut Planner<'_>, terms: &Terms) -> (Vec<String>, Vec<Op>, Analysis) {
-        let is_text = |column: &Col| column.ty() == Some(Type::Text) && !column.categorical;
-        let columns = planner.select(&self.columns, is_text, |column| column.ty() == Some(Type::Text), "text columns", false);
-        let mut stop_words = Vec::new();
-        for word in self.stop_words.clone().map_or_else(Vec::new, Several::list) {
-            match language(&word) {
-                Some(list) => stop_words.extend(list.iter().map(|&word| word.to_owned())),
-                None => stop_words.push(word),
-            }
-        }
-        stop_words.sort_unstable();
-        stop_words.dedup();
+        let columns = texts(planner, &self.columns);
         let ngrams = match self.ngrams.clone().list()[..] {
             [one] => (one, one),
             [least, most] => (least, most),
             _ => (0, 0),
         };
-        let analysis = Analysis { lowercase: self.lowercase, pattern: self.pattern.clone(), stop_words, ngrams };
-        if let Err(message) = Analyzer::new(&analysis) {
-            let lengths = ngrams.0 == 0 || ngrams.0 > ngrams.1 || ngrams.1 > LONGEST;
-            planner.error(if lengths { "ngrams" } else { "pattern" }, message, "`sheaf steps` shows what there is");
-        }
+        let analysis = analysis(planner, self.lowercase, self.pattern.clone(), self.stop_words.clone(), ngrams);
         let count = match (self.binary, self.sublinear) {
             (true, _) => Counted::Once,
             (false, true) => Counted::Sublinear,
@@ -125,6 +111,37 @@ impl Spoken {
         let ops = columns.iter().map(op).collect();
         (columns, ops, analysis)
     }
+}
+
+/// Names of columns of texts; errors are noted.
+pub(super) fn texts(planner: &mut Planner<'_>, columns: &[String]) -> Vec<String> {
+    let is_text = |column: &Col| column.ty() == Some(Type::Text) && !column.categorical;
+    planner.select(columns, is_text, |column| column.ty() == Some(Type::Text), "text columns", false)
+}
+
+/// How terms are taken from a text; errors are noted.
+pub(super) fn analysis(
+    planner: &mut Planner<'_>,
+    lowercase: bool,
+    pattern: Option<String>,
+    left_out: Option<Several<String>>,
+    ngrams: (u32, u32),
+) -> Analysis {
+    let mut stop_words = Vec::new();
+    for word in left_out.map_or_else(Vec::new, Several::list) {
+        match language(&word) {
+            Some(list) => stop_words.extend(list.iter().map(|&word| word.to_owned())),
+            None => stop_words.push(word),
+        }
+    }
+    stop_words.sort_unstable();
+    stop_words.dedup();
+    let analysis = Analysis { lowercase, pattern, stop_words, ngrams };
+    if let Err(message) = Analyzer::new(&analysis) {
+        let lengths = ngrams.0 == 0 || ngrams.0 > ngrams.1 || ngrams.1 > LONGEST;
+        planner.error(if lengths { "ngrams" } else { "pattern" }, message, "`sheaf steps` shows what there is");
+    }
+    analysis
 }
 
 /// Languages with a list of stop words, by name and code.

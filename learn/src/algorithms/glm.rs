@@ -13,7 +13,7 @@ use crate::kernels::{self, Affine, Design, Level, Linear, Loss, Rows, Survey};
 use crate::linalg::Symmetric;
 use crate::math;
 use crate::model::{LinearModel, Model, Task};
-use crate::optimizer::{Lbfgs, Newton, Status, Stop, l1_norm};
+use crate::optimizer::{Lbfgs, Newton, Status, Stop};
 use crate::shard::{EncodedShard, Schema, Segment, Shared};
 
 /// Relative gradient above which a stalled fit is not called converged.
@@ -250,6 +250,11 @@ impl Glm {
         self.fit_intercept.then_some(0.0).into_iter().chain(each).collect()
     }
 
+    /// What the penalties see of each optimizer coordinate. It is not collected: every step asks, and it may have megabytes.
+    fn penalised(&self, scaling: &Scaling) -> impl Iterator<Item = f64> {
+        self.fit_intercept.then_some(0.0).into_iter().chain(scaling.penalised.iter().copied())
+    }
+
     fn l1_penalties(&self, scaling: &Scaling) -> Vec<f64> {
         self.coordinates(scaling.penalised.iter().map(|f| self.l1 * f))
     }
@@ -259,7 +264,12 @@ impl Glm {
     }
 
     fn penalty(&self, scaling: &Scaling, point: &[f64]) -> f64 {
-        l1_norm(point, &self.l1_penalties(scaling)) + half_squares(point, &self.l2_penalties(scaling))
+        let (mut absolute, mut squares) = (0.0, 0.0);
+        for (x, f) in point.iter().zip(self.penalised(scaling)) {
+            absolute += self.l1 * f * x.abs();
+            squares += scaling.l2 * f * f * (x * x);
+        }
+        absolute + 0.5 * squares
     }
 
     /// An optimizer's point as a function of the stored columns.
@@ -269,6 +279,21 @@ impl Glm {
     }
 
     fn answer(&self, message: &Message, shard: &EncodedShard, range: std::ops::Range<usize>) -> Result<Partial, LearnError> {
+        let class_weight = match message {
+            Message::Survey => None,
+            Message::Gradient(point) | Message::SecondOrder { point, .. } => point.class_weight,
+        };
+        let (design, rows) = self.rows(shard, range, class_weight)?;
+        self.compute(message, &design, rows)
+    }
+
+    /// Rows of a shard as kernels see them.
+    fn rows<'s>(
+        &self,
+        shard: &'s EncodedShard,
+        range: std::ops::Range<usize>,
+        class_weight: Option<[f64; 2]>,
+    ) -> Result<(Design<'s>, Rows<'s>), LearnError> {
         let design = Design::new(&self.schema, shard, range.clone())?;
         let column = |what: &str, values: &'_ Option<Shared<f64>>| match values {
             Some(v) if v.len() != shard.rows => {
@@ -282,17 +307,13 @@ impl Glm {
         let Some(target) = &shard.target else {
             return Err(LearnError::Data("there is no target: name the column in `columns.target`".into()));
         };
-        let class_weight = match message {
-            Message::Survey => None,
-            Message::Gradient(point) | Message::SecondOrder { point, .. } => point.class_weight,
-        };
         let rows = Rows {
             target: &target[range.clone()],
             weight: shard.weight.as_ref().map(|w| &w[range.clone()]),
             offset: shard.offset.as_ref().map(|o| &o[range.clone()]),
             class_weight,
         };
-        self.compute(message, &design, rows)
+        Ok((design, rows))
     }
 
     fn compute(&self, message: &Message, design: &Design<'_>, rows: Rows<'_>) -> Result<Partial, LearnError> {
@@ -414,11 +435,13 @@ impl Glm {
 
     /// Adds the l2 penalty to a gradient; returns the loss with it.
     fn penalise(&self, scaling: &Scaling, at: &[f64], loss: f64, gradient: &mut [f64]) -> f64 {
-        let l2 = self.l2_penalties(scaling);
-        for ((g, x), l) in gradient.iter_mut().zip(at).zip(&l2) {
-            *g += l * x;
+        let mut squares = 0.0;
+        for ((g, x), f) in gradient.iter_mut().zip(at).zip(self.penalised(scaling)) {
+            let l2 = scaling.l2 * f * f;
+            *g += l2 * x;
+            squares += l2 * (x * x);
         }
-        loss + half_squares(at, &l2)
+        loss + 0.5 * squares
     }
 
     fn warnings(&self, scaling: &Scaling, optimizer: &Optimizer, converged: bool, loss: f64) -> Vec<String> {

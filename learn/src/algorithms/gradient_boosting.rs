@@ -21,6 +21,7 @@ use crate::trees::objective::{
     Absolute, Binary, Gamma, Huber, Lambdarank, MeanPrecision, Multiclass, Objective, Pairs, Poisson, Quantile, SquaredError,
     Tweedie,
 };
+use crate::trees::outlook;
 use crate::trees::params::{FOREIGN, MOST_DEPTH, MOST_LEAVES, MOST_TREES, settings};
 
 /// How a learner of other tools is written, of classes and of numbers.
@@ -129,6 +130,7 @@ pub(super) const PARAMS: &[Param] = {
         row("interactions", INTERACTIONS, Depends("any"), "columns that may stand together on a path"),
         CLASS_WEIGHT,
         row("early_stopping", STOPPING, Is("false"), "stop when the validation loss has not fallen for so many trees (of multiclass: for each class); the best stay"),
+        row(outlook::NAME, FROM_0, Depends("none"), "stop when the validation loss, at its pace, will not fall to this; searches set it to that of their best trial"),
         row("boosting", Word(&["gbdt", "dart"]), Is("gbdt"), "each tree corrects all before it, or (dart) some are dropped while it is grown").same(&["boosting_type"]),
         row("drop_rate", PART, Is("0.1"), "dart: share of trees that are dropped").same(&["rate_drop"]),
         row("max_drop", COUNT, Is("50"), "dart: most trees that are dropped at once"),
@@ -169,8 +171,22 @@ pub fn from_params(params: &BTreeMap<String, Value>, schema: &Schema, level: Lev
         let error = LearnError::param("monotone", "not with this objective");
         return Err(error.hint("its leaves are quantiles of residuals, which keep no order"));
     }
+    if params.get(outlook::NAME).is_some_and(|bar| !bar.is_null()) {
+        settings.give_up_above = Some(params.number(outlook::NAME)?);
+    }
     settings.earlier = warm_start::earlier(&params, objective, schema)?.map(Arc::new);
     Ok(Boosting { settings, objective, class_weight, level, schema: schema.clone() })
+}
+
+/// The validation loss at which a metric has this value, where the one follows from the other and falls steadily.
+pub fn loss_at(algorithm: &str, params: &BTreeMap<String, Value>, metric: &str, value: f64) -> Option<f64> {
+    let is_steady = algorithm == ENTRY.name && params.get("boosting").is_none_or(|kind| kind == "gbdt");
+    match (objective(&Params::new(params, PARAMS).ok().filter(|_| is_steady)?, 0).ok()?, metric) {
+        (Objective::Binary(_) | Objective::Multiclass(_), "log_loss") | (Objective::Absolute(_), "mae") => Some(value),
+        (Objective::SquaredError(_), "mse") => Some(0.5 * value),
+        (Objective::SquaredError(_), "rmse") => Some(0.5 * value * value),
+        _ => None,
+    }
 }
 
 /// Columns of many sparse slots are not trees' to read yet.

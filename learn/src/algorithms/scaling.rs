@@ -105,8 +105,11 @@ fn slots(schema: &Schema, survey: &Survey, all: &Moments, sums: &SparseSums) -> 
 
 /// Which slots take a shift in the kernels: those of numeric columns.
 pub fn numeric_slots(schema: &Schema) -> Vec<bool> {
-    let kinds = schema.features.iter().map(|f| (f.kind.width(), matches!(f.kind, FeatureKind::Numeric { .. })));
-    kinds.flat_map(|(width, numeric)| std::iter::repeat_n(numeric, width)).collect()
+    let mut numeric = Vec::with_capacity(schema.width());
+    for feature in &schema.features {
+        numeric.resize(numeric.len() + feature.kind.width(), matches!(feature.kind, FeatureKind::Numeric { .. }));
+    }
+    numeric
 }
 
 /// Everything a survey may show that cannot be learnt from.

@@ -57,8 +57,11 @@ impl Point {
     /// The shift of every slot, from those of the numeric ones; `None` if there are too few or too many.
     pub fn shifts(&self, numeric: &[bool]) -> Option<Vec<f64>> {
         let mut own = self.shift.iter();
-        let shifts: Option<Vec<f64>> = numeric.iter().map(|&n| if n { own.next().copied() } else { Some(0.0) }).collect();
-        shifts.filter(|_| own.next().is_none())
+        let mut shifts = vec![0.0; numeric.len()];
+        for (shift, _) in shifts.iter_mut().zip(numeric).filter(|(_, numeric)| **numeric) {
+            *shift = *own.next()?;
+        }
+        own.next().is_none().then_some(shifts)
     }
 }
 

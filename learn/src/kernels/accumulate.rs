@@ -2,8 +2,14 @@
 //! live through a whole shard; slots and sparse entries sum in row order.
 
 use super::design::{Design, Term};
+use super::level::prefetch;
 use super::{LANES, lane_sum};
 use crate::entry::Entry;
+
+/// Entries between the one that is worked on and the one whose slot the memory is asked for.
+const AHEAD: usize = 64;
+/// Slots that stay in the cache without being asked for.
+const CACHED: usize = 1 << 14;
 
 /// Sums under way: rows come chunk by chunk.
 pub(super) struct Sums {
@@ -45,9 +51,26 @@ pub(super) fn coded(codes: &[u32], at: usize, r: &[f64], sums: &mut [f64]) {
 
 #[inline(always)]
 pub(super) fn sparse(offsets: &[u32], entries: &[impl Entry], at: usize, r: &[f64], sums: &mut [f64]) {
-    for (r, ends) in r.iter().zip(offsets[at..].windows(2)) {
-        for entry in &entries[ends[0] as usize..ends[1] as usize] {
+    let later = later(entries, sums.len());
+    for (&r, ends) in r.iter().zip(offsets[at..].windows(2)) {
+        let first = ends[0] as usize;
+        for (i, entry) in entries[first..ends[1] as usize].iter().enumerate() {
+            ask(later, first + i, sums);
             sums[entry.slot()] += r * entry.value();
         }
+    }
+}
+
+/// For each entry the one whose slot is asked for meanwhile; none where the slots are few.
+#[inline(always)]
+pub(super) fn later<E>(entries: &[E], slots: usize) -> &[E] {
+    if slots > CACHED { &entries[AHEAD.min(entries.len())..] } else { &[] }
+}
+
+/// Asks the memory for the slot of an entry, if there is one: slots come in no order that a processor could guess.
+#[inline(always)]
+pub(super) fn ask(entries: &[impl Entry], at: usize, slots: &[f64]) {
+    if let Some(entry) = entries.get(at) {
+        prefetch(slots.as_ptr().wrapping_add(entry.slot()));
     }
 }

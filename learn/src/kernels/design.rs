@@ -117,11 +117,13 @@ fn term<'a>(column: &'a Column, kind: &FeatureKind, rows: usize, range: &Range<u
 }
 
 fn check_sparse(offsets: &[u32], entries: &[impl Entry], width: usize) -> Result<(), String> {
-    let ascending = offsets.windows(2).all(|w| w[0] <= w[1]);
+    let ascending = offsets.is_sorted();
     if !ascending || offsets.last().is_some_and(|&end| end as usize > entries.len()) {
         return Err("its offsets do not ascend within its entries".into());
     }
-    if entries.iter().any(|entry| entry.slot() >= width) {
+    // Every step comes here: without an early way out, several entries are compared at once.
+    let limit = u32::try_from(width).unwrap_or(u32::MAX);
+    if entries.iter().fold(0_u32, |outside, entry| outside | u32::from(entry.slot() as u32 >= limit)) != 0 {
         return Err(format!("an entry lies outside its {width} slots"));
     }
     Ok(())

@@ -2,7 +2,7 @@
 //! on its place in it or on the level; the same function trains and scores.
 
 use super::CHUNK;
-use super::accumulate::Sums;
+use super::accumulate::{Sums, ask, later};
 use super::design::Design;
 use super::level::{Kernel, Level, Vector};
 use super::sweep::Sweep;
@@ -82,9 +82,13 @@ pub(super) fn coded(codes: &[u32], weights: &[f64], at: usize, out: &mut [f64]) 
 
 #[inline(always)]
 pub(super) fn sparse(offsets: &[u32], entries: &[impl Entry], weights: &[f64], at: usize, out: &mut [f64]) {
+    let later = later(entries, weights.len());
     for (o, ends) in out.iter_mut().zip(offsets[at..].windows(2)) {
-        for entry in &entries[ends[0] as usize..ends[1] as usize] {
-            *o += entry.value() * weights[entry.slot()];
+        let (first, mut margin) = (ends[0] as usize, *o);
+        for (i, entry) in entries[first..ends[1] as usize].iter().enumerate() {
+            ask(later, first + i, weights);
+            margin += entry.value() * weights[entry.slot()];
         }
+        *o = margin;
     }
 }

@@ -15,6 +15,7 @@ pub mod gram;
 pub mod level;
 pub mod loss;
 pub mod margins;
+pub mod rough;
 pub mod self_test;
 pub mod softmax;
 pub mod survey;

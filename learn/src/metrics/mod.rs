@@ -32,6 +32,17 @@ pub use program::{DEFAULT_PER_PASS, build};
 pub use table::{LATER, Metric, all, canonical_name, instead, known, negated, of, usual};
 
 use crate::statistics::profile::ColumnProfile;
+use crate::task::Task;
+
+/// Metrics that come near 1 only where a model is nearly always right, however rare a class is.
+pub fn telling(task: Task) -> &'static [&'static str] {
+    match task {
+        Task::Binary => &["auc", "pr_auc"],
+        Task::Multiclass => &["f1_macro"],
+        Task::Regression => &["r2"],
+        _ => &[],
+    }
+}
 
 /// The result of `metrics`. Segments without rows are absent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -1,5 +1,8 @@
 //! L-BFGS (Nocedal 1980) and, with l1 penalties, OWL-QN (Andrew and Gao 2007), by ask and tell.
 
+use std::borrow::Cow;
+use std::mem::take;
+
 use serde::{Deserialize, Serialize};
 
 use super::line_search::{LineSearch, Trial};
@@ -128,7 +131,7 @@ impl Lbfgs {
         let trial = match &mut search {
             Search::Smooth(line) => {
                 let trial = line.tell(objective, dot(gradient, &self.direction));
-                self.trial = along(&self.point, line.step, &self.direction);
+                self.trial = along(take(&mut self.trial), &self.point, line.step, &self.direction);
                 trial
             }
             Search::Orthant { step, halvings, signs } => {
@@ -136,7 +139,7 @@ impl Lbfgs {
                 if trial == Trial::Again {
                     *step *= 0.5;
                     *halvings += 1;
-                    self.trial = project(along(&self.point, *step, &self.direction), signs);
+                    self.trial = project(along(take(&mut self.trial), &self.point, *step, &self.direction), signs);
                 }
                 trial
             }
@@ -168,8 +171,8 @@ impl Lbfgs {
         }
     }
 
-    fn slope_of(&self, point: &[f64], gradient: &[f64]) -> Vec<f64> {
-        if self.l1.is_empty() { gradient.to_vec() } else { pseudo_gradient(point, gradient, &self.l1) }
+    fn slope_of<'g>(&self, point: &[f64], gradient: &'g [f64]) -> Cow<'g, [f64]> {
+        if self.l1.is_empty() { Cow::Borrowed(gradient) } else { Cow::Owned(pseudo_gradient(point, gradient, &self.l1)) }
     }
 
     /// Backtracking's verdict on a trial of OWL-QN.
@@ -195,17 +198,23 @@ impl Lbfgs {
     fn accept(&mut self, objective: f64, gradient: &[f64]) {
         self.point.clone_from(&self.trial);
         self.objective = objective;
-        self.gradient = gradient.to_vec();
+        gradient.clone_into(&mut self.gradient);
     }
 
     fn remember(&mut self, gradient: &[f64]) {
-        let s: Vec<f64> = self.trial.iter().zip(&self.point).map(|(a, b)| a - b).collect();
-        let y: Vec<f64> = gradient.iter().zip(&self.gradient).map(|(a, b)| a - b).collect();
-        let curvature = dot(&s, &y);
-        if curvature > f64::EPSILON * dot(&y, &y) {
-            if self.pairs.len() == MEMORY {
-                self.pairs.remove(0);
-            }
+        let moved = self.trial.iter().zip(&self.point).map(|(a, b)| a - b);
+        let changed = gradient.iter().zip(&self.gradient).map(|(a, b)| a - b);
+        let (mut curvature, mut squares) = (0.0_f64, 0.0_f64);
+        for (s, y) in moved.clone().zip(changed.clone()) {
+            curvature += s * y;
+            squares += y * y;
+        }
+        if curvature > f64::EPSILON * squares {
+            let (mut s, mut y, _) = if self.pairs.len() == MEMORY { self.pairs.remove(0) } else { (Vec::new(), Vec::new(), 0.0) };
+            s.clear();
+            s.extend(moved);
+            y.clear();
+            y.extend(changed);
             self.pairs.push((s, y, 1.0 / curvature));
         }
     }
@@ -220,9 +229,10 @@ impl Lbfgs {
         if !self.objective.is_finite() || slope.iter().any(|g| !g.is_finite()) {
             return Status::Stalled;
         }
-        let mut direction = self.two_loops(&slope);
+        let last = take(&mut self.direction);
+        let mut direction = self.two_loops(last, &slope);
         if !self.l1.is_empty() {
-            for ((d, g), &l) in direction.iter_mut().zip(&slope).zip(&self.l1) {
+            for ((d, g), &l) in direction.iter_mut().zip(slope.iter()).zip(&self.l1) {
                 *d = if *d * g < 0.0 || l == 0.0 { *d } else { 0.0 };
             }
         }
@@ -231,16 +241,17 @@ impl Lbfgs {
             if self.pairs.is_empty() && self.curvature.is_none() {
                 return Status::Stalled;
             }
+            drop(slope);
             (self.pairs, self.curvature) = (Vec::new(), None);
             return self.turn();
         }
         self.direction = direction;
         if self.l1.is_empty() {
-            self.trial = along(&self.point, 1.0, &self.direction);
+            self.trial = along(take(&mut self.trial), &self.point, 1.0, &self.direction);
             self.search = Some(Search::Smooth(LineSearch::new(self.objective, down, 1.0)));
         } else {
             let signs = self.orthant(&slope);
-            self.trial = project(along(&self.point, 1.0, &self.direction), &signs);
+            self.trial = project(along(take(&mut self.trial), &self.point, 1.0, &self.direction), &signs);
             self.search = Some(Search::Orthant { step: 1.0, halvings: 0, signs });
         }
         Status::Continue
@@ -262,9 +273,10 @@ impl Lbfgs {
         self.point.iter().zip(slope).zip(&self.l1).map(sign).collect()
     }
 
-    /// −H · slope by the two-loop recursion.
-    fn two_loops(&self, slope: &[f64]) -> Vec<f64> {
-        let mut q: Vec<f64> = slope.iter().map(|g| -g).collect();
+    /// −H · slope by the two-loop recursion, in the memory of `q`.
+    fn two_loops(&self, mut q: Vec<f64>, slope: &[f64]) -> Vec<f64> {
+        q.clear();
+        q.extend(slope.iter().map(|g| -g));
         let mut alphas = Vec::with_capacity(self.pairs.len());
         for (s, y, rho) in self.pairs.iter().rev() {
             let alpha = rho * dot(s, &q);
@@ -289,8 +301,11 @@ impl Lbfgs {
     }
 }
 
-fn along(point: &[f64], step: f64, direction: &[f64]) -> Vec<f64> {
-    point.iter().zip(direction).map(|(x, d)| x + step * d).collect()
+/// A point on a line, in the memory of `out`: new memory for a million coordinates costs more than computing them.
+fn along(mut out: Vec<f64>, point: &[f64], step: f64, direction: &[f64]) -> Vec<f64> {
+    out.clear();
+    out.extend(point.iter().zip(direction).map(|(x, d)| x + step * d));
+    out
 }
 
 /// Sets to 0 what left its orthant; NaN as a sign means "free".

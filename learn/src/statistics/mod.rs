@@ -18,6 +18,7 @@ mod runs;
 pub mod strata;
 pub mod target_summary;
 pub mod vocabulary;
+pub mod word_vectors;
 pub mod words;
 
 use std::borrow::Cow;

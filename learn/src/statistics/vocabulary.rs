@@ -127,12 +127,13 @@ struct Params {
     segment: SegmentChoice,
     limit: u64,
     advice: String,
+    only_few: bool,
 }
 
 impl Default for Params {
     fn default() -> Self {
         let advice = "hash it, drop it, or group rare values in SQL".into();
-        Self { segment: SegmentChoice::All, limit: DEFAULT_LIMIT, advice }
+        Self { segment: SegmentChoice::All, limit: DEFAULT_LIMIT, advice, only_few: false }
     }
 }
 
@@ -143,7 +144,7 @@ struct Vocabulary {
 
 impl Vocabulary {
     fn column(&self, name: &str, part: Part) -> Result<ColumnVocabulary, LearnError> {
-        if part.over {
+        if part.over && !self.params.only_few {
             let Params { limit, advice, .. } = &self.params;
             return Err(LearnError::Data(format!("column `{name}` has more than {limit} distinct values: {advice}")));
         }
@@ -173,7 +174,7 @@ impl SinglePass for Vocabulary {
 }
 
 /// `vocabulary` with its parameters checked: `segment` (default all), `limit` (distinct values, default 100,000),
-/// `advice` (what to do where there are more).
+/// `advice` (what to do where there are more), `only_few` (a column with more is no error, and has no values).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     Ok(Box::new(Erased(Once(Vocabulary { params: params(spec)?, names: names(spec) }))))
 }

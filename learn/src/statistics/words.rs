@@ -1,13 +1,13 @@
 //! `words`: the terms of every bytes column, with the number of texts that have them and how often they stand there. What is
 //! asked for is chosen here, so that a result is no larger than a vocabulary that is used.
 
-use std::collections::HashMap;
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Once, PerColumn, Runs, SegmentChoice, SinglePass, merge_runs, names, params};
 use crate::algorithm::{LearnError, Merge};
+use crate::lexicon::Lexicon;
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard};
 use crate::text::{Analysis, Analyzer};
@@ -78,21 +78,23 @@ impl Part {
             }
         }
         // The last text that has a term, by its place from 1 on: a text counts once.
-        let mut seen: HashMap<String, (usize, Seen)> = HashMap::new();
+        let mut seen: Vec<(usize, Seen)> = Vec::new();
+        let mut known = Lexicon::default();
         let of_rows = values.iter().zip(&rows).enumerate().filter(|(_, (_, rows))| **rows > 0);
         for (at, (text, &rows)) in of_rows {
             analyzer.terms(&String::from_utf8_lossy(text), |term| {
-                let entry = match seen.get_mut(term) {
-                    Some(entry) => entry,
-                    None => seen.entry(term.to_owned()).or_default(),
-                };
+                let code = known.code(term.as_bytes()) as usize;
+                if code == seen.len() {
+                    seen.push((0, Seen::default()));
+                }
+                let entry = &mut seen[code];
                 let is_new = entry.0 != at + 1;
                 entry.0 = at + 1;
                 entry.1 += Seen { texts: if is_new { rows } else { 0 }, times: rows };
             });
         }
-        let mut terms: Runs<String, Seen> = seen.into_iter().map(|(term, (_, seen))| (term, seen)).collect();
-        terms.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        let term = |code: u32| (String::from_utf8_lossy(known.text(code)).into_owned(), seen[code as usize].1);
+        let terms: Runs<String, Seen> = known.ascending().into_iter().map(term).collect();
         Self { texts: rows.iter().sum(), over: false, terms }.bounded()
     }
 

@@ -45,6 +45,9 @@ impl Boosting {
 
     pub(super) fn take_survey(&self, state: &mut State, survey: Survey) -> Result<Progress, LearnError> {
         survey.check(&self.schema, self.objective)?;
+        if self.settings.give_up_above.is_some() && survey.validation.value() <= 0.0 {
+            return Err(LearnError::Data("`give_up_above` needs validation rows: set `split.validation`".into()));
+        }
         if self.settings.early_stopping.is_some() && survey.validation.value() <= 0.0 {
             return Err(LearnError::Data("`early_stopping` needs validation rows: set `split.validation`".into()));
         }

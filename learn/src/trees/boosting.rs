@@ -158,7 +158,7 @@ pub struct FittedTrees {
     pub model: Model,
     /// Rounds of trees in it: of one tree each, or of one for each class.
     pub iterations: u32,
-    /// Always: the number of trees is a parameter.
+    /// Unless it gave up: the number of trees is a parameter.
     pub converged: bool,
     /// Weighted mean loss of the training rows.
     pub loss: f64,
@@ -309,7 +309,7 @@ impl Algorithm for Boosting {
         let losses = || (0..state.losses.len()).filter(measured).map(|i| state.losses[i]);
         let train_loss = losses().map(|l| l.train).collect();
         let validation_loss = losses().filter_map(|l| l.validation).collect();
-        Ok(FittedTrees { model, iterations, converged: true, loss, warnings, train_loss, validation_loss })
+        Ok(FittedTrees { model, iterations, converged: !self.gives_up(&state), loss, warnings, train_loss, validation_loss })
     }
 }
 
@@ -406,7 +406,9 @@ impl Boosting {
         } else {
             ("no split gains anything".to_owned(), "")
         };
-        if self.settings.earlier.is_some() && count == 0 {
+        if self.gives_up(state) {
+            out.push(format!("given up after {count} trees: the validation loss would stay above `give_up_above`"));
+        } else if self.settings.earlier.is_some() && count == 0 {
             out.push("no new tree makes the model better: it is the model that training went on from".into());
         } else if count == 0 && state.losses.len() > 1 && self.settings.early_stopping.is_some() {
             let text = "no tree makes the loss of the validation rows less: the model predicts the same for every row; \

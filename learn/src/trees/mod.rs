@@ -39,6 +39,7 @@ pub mod local;
 pub mod model;
 mod numbers;
 pub mod objective;
+pub mod outlook;
 pub mod params;
 pub mod partial;
 pub mod partition;

@@ -99,6 +99,8 @@ pub struct Settings {
     pub interactions: Vec<Vec<u32>>,
     /// Trees without a better validation loss after which to stop.
     pub early_stopping: Option<u32>,
+    /// The validation loss that must be in reach.
+    pub give_up_above: Option<f64>,
     /// What trees are grown without; `None`: all trees before a tree stand.
     pub dropout: Option<Arc<Schedule>>,
     /// The model whose trees stand before the first.
@@ -199,6 +201,7 @@ pub fn settings(params: &Params<'_>, schema: &Schema) -> Result<Settings, LearnE
         bootstrap: false,
         interactions: interactions(params, schema)?,
         early_stopping: early_stopping(params)?,
+        give_up_above: None,
         dropout: dropout(params, seed, trees)?,
         earlier: None,
         regularization: regularization(params, schema)?,

@@ -30,7 +30,7 @@ impl Boosting {
         }
         state.scales = self.scales(state, extent);
         let fitted = state.scales.iter().all(|s| s.gradient == 0.0 || s.hessian == 0.0);
-        if fitted || rounds >= self.settings.trees as usize || self.has_stalled(state) {
+        if fitted || rounds >= self.settings.trees as usize || self.has_stalled(state) || self.gives_up(state) {
             return Ok(Progress::Done);
         }
         state.growing = Some(self.next_batch(state));
@@ -81,6 +81,13 @@ impl Boosting {
         }
         let end = (first + settings.limits.trees_of(leaves)).min(rounds * outputs);
         Batch::new((first..end).map(|tree| (tree as u32, state.scales[tree % outputs])))
+    }
+
+    pub(super) fn gives_up(&self, state: &State) -> bool {
+        self.settings.give_up_above.is_some_and(|bar| {
+            let losses: Vec<f64> = state.losses.iter().filter_map(|losses| losses.validation).collect();
+            super::outlook::is_hopeless(&losses, self.settings.trees as usize, bar)
+        })
     }
 
     fn has_stalled(&self, state: &State) -> bool {

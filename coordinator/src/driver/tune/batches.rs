@@ -12,8 +12,10 @@ use sheaf_dataflow::pipeline::Pipeline;
 use sheaf_dataflow::target::TargetSpec;
 use sheaf_job::{Job, JobError, Train};
 use sheaf_learn::algorithms::glm::path;
+use sheaf_learn::algorithms::gradient_boosting::loss_at;
 use sheaf_learn::registry;
-use sheaf_learn::search::{Round, Trial};
+use sheaf_learn::search::{Method, Round, Trial};
+use sheaf_learn::trees::outlook;
 use sheaf_records::fault::{Fault, Kind};
 use tokio::sync::OnceCell;
 
@@ -88,9 +90,14 @@ impl Batches {
         mut take: impl FnMut(usize, u32, Outcome),
     ) -> Result<(), Fault> {
         let mut families: Vec<Family> = Vec::new();
+        let best = trials.iter().filter_map(|trial| *trial.scores.first()?).max_by(f64::total_cmp);
         for number in &round.trials {
             match job_of(bench.job, &trials[*number]) {
-                Ok((job, train)) => join(&mut families, *number, job, train),
+                Ok((job, mut train)) => {
+                    let bar = best.and_then(|score| bar(bench.job, &train, -score));
+                    train.params.extend(bar.map(|loss| (outlook::NAME.to_owned(), json!(loss))));
+                    join(&mut families, *number, job, train);
+                }
                 Err(error) => round.folds.clone().for_each(|fold| take(*number, fold, (Err(error.to_string()), 0.0))),
             }
         }
@@ -118,6 +125,12 @@ impl Batches {
         let steps = json!([family.learners[0].algorithm, family.job.features]).to_string();
         Batch { lane, fold, family, features: Arc::clone(self.features.entry((steps, fold)).or_insert_with(fresh)) }
     }
+}
+
+/// The loss that a trial must reach to beat the `best` value so far, where it may give up: there are no folds or rungs to stop it at.
+pub fn bar(job: &Job, train: &Train, best: f64) -> Option<f64> {
+    let tune = job.tune.as_ref().filter(|tune| tune.prune && !tune.maximize && tune.search != Method::Halving)?;
+    loss_at(&train.algorithm, &train.params, &tune.metric, best).filter(|_| job.folds().is_none())
 }
 
 /// The job of a trial, and its learner with the trial's part of the trees or epochs.

@@ -55,7 +55,10 @@ impl<'a> Board<'a> {
     fn short_of(&self, number: usize, trial: &Trial) -> Option<String> {
         let (done, all) = (self.entries[&number].tested.len(), self.job.folds().unwrap_or(1) as usize);
         let by_fold = (done < all).then(|| format!("{done} of {all} folds"));
-        by_fold.or_else(|| (trial.parts > 1).then(|| format!("1/{} of training", trial.parts)))
+        let gave_up = self.entries[&number].tested.iter().find(|tested| tested.gave_up);
+        by_fold
+            .or_else(|| gave_up.map(|tested| format!("{} trees", tested.iterations)))
+            .or_else(|| (trial.parts > 1).then(|| format!("1/{} of training", trial.parts)))
     }
 
     /// A trial for who watches.

@@ -68,11 +68,12 @@ pub async fn run(driver: &mut Driver, job: &Job, rows: &Rows<'_>, target: Option
 }
 
 fn plan<'a>(job: &Job, tune: &'a Tune) -> Plan<'a> {
+    let gives_up = tune.learners.iter().any(|train| batches::bar(job, train, 0.0).is_some());
     Plan {
         method: tune.search,
         space: tune.space(),
         trials: if tune.only.is_some() { 1 } else { tune.trials },
-        at_once: if tune.budget_s.is_some() { AT_ONCE } else { usize::MAX },
+        at_once: if tune.budget_s.is_some() || gives_up { AT_ONCE } else { usize::MAX },
         folds: job.folds().unwrap_or(1),
         prune: tune.prune,
         seed: tune.seed.unwrap_or(job.seed),

@@ -2,6 +2,7 @@
 
 mod binarize;
 mod bucketize;
+mod categorize;
 mod count_encode;
 mod count_words;
 mod cyclical;
@@ -30,6 +31,7 @@ mod standardize;
 pub(crate) mod target_encode;
 mod tf_idf;
 mod woe;
+mod word2vec;
 
 use super::step::Step;
 
@@ -49,6 +51,7 @@ pub const STEPS: &[Step] = &[
     quantile_bins::STEP,
     one_hot::STEP,
     ordinal::STEP,
+    categorize::STEP,
     count_encode::STEP,
     target_encode::STEP,
     woe::STEP,
@@ -56,6 +59,7 @@ pub const STEPS: &[Step] = &[
     count_words::STEP,
     tf_idf::STEP,
     hash_words::STEP,
+    word2vec::STEP,
     date_parts::STEP,
     cyclical::STEP,
     interaction::STEP,

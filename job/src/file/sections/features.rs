@@ -12,8 +12,7 @@ use crate::file::suggest::{did_you_mean, folded};
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
 
 /// Steps that are reserved and do not work yet.
-const LATER: &[&str] =
-    &["bin", "multi_hot", "frequency_encode", "spline", "word2vec", "random_projection", "lsh", "formula", "clip", "cast"];
+const LATER: &[&str] = &["bin", "multi_hot", "frequency_encode", "spline", "random_projection", "lsh", "formula", "clip", "cast"];
 
 const WORDS: &str = "write `tf_idf`, `count_words` or `hash_words`: `pattern`, `stop_words` and `ngrams` are keys of theirs";
 

@@ -1,7 +1,7 @@
 //! `penalties`: linear models that differ in `l1` and `l2` alone, in the same passes. Loss, gradient and Hessian of the rows know
 //! nothing of penalties, so what is computed for one model serves all. The least penalised one goes first; each other one begins at the
 //! best point on its way, and asks rows only where Taylor's expansion around a known point is not good enough. For the squared loss it
-//! always is.
+//! always is. Many rows of numeric columns are asked to seven digits ([`rough`]), as long as the Hessians are well conditioned.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,16 @@ use serde_json::{Value, json};
 
 use super::{FittedLinear, Glm, Optimizer, Solver, State as Fit, begun};
 use crate::algorithm::{Algorithm, LearnError, Progress};
-use crate::algorithms::scaling::Scaling;
+use crate::algorithms::scaling::{Scaling, numeric_slots};
 use crate::algorithms::steps::{Message, Partial};
 use crate::algorithms::{linear_regression, logistic_regression};
-use crate::kernels::{Level, Loss};
+use crate::kernels::{Affine, Level, Loss, rough};
 use crate::linalg::Symmetric;
+use crate::optimizer::quadratic::rank;
 use crate::optimizer::{Newton, Status, dot, norm};
 use crate::program::{Erased, Program, ProgramSpec, together};
 use crate::registry;
-use crate::shard::{EncodedShard, Schema};
+use crate::shard::{EncodedShard, Schema, Segment};
 use crate::task::Task;
 
 /// Name in the registry.
@@ -35,6 +36,15 @@ const BY_SECANTS: u32 = 8;
 const MOST_SLOTS: usize = 512;
 /// Slots of all models of a pass that take their own steps, at most.
 const SLOTS_TOGETHER: usize = 1 << 20;
+/// Rows for each slot from which on roundings of f32 cancel, and a part of the rows shows the Hessian.
+const MANY_ROWS: u64 = 2_000;
+/// Least relative pivot of a Hessian for which seven digits are enough.
+const WELL_CONDITIONED: f64 = 1e-3;
+/// Error of a rough loss, relative, at most.
+const ROUGH_LOSS: f64 = 1e-7;
+/// The leader's first steps, far from where anybody ends, take the Hessian of one row in [`FAR_PART`].
+const FAR_STEPS: u32 = 3;
+const FAR_PART: usize = 16;
 
 type Parameters = BTreeMap<String, Value>;
 
@@ -106,8 +116,21 @@ struct Known {
 }
 
 impl Known {
+    fn is_well_conditioned(&self) -> bool {
+        let (dependent, pivot) = rank(&self.hessian, &vec![0.0; self.at.len()]);
+        self.loss.is_finite() && self.hessian.is_finite() && !dependent.contains(&true) && pivot >= WELL_CONDITIONED
+    }
+
     fn step_to(&self, point: &[f64]) -> Vec<f64> {
         point.iter().zip(&self.at).map(|(to, from)| to - from).collect()
+    }
+
+    /// The loss at a next point by the trapezoid of both gradients, where a rough one cannot tell the difference: its last digits
+    /// would hide what a small step gains.
+    fn smoothed(&self, at: &[f64], loss: f64, gradient: &[f64]) -> f64 {
+        let step = self.step_to(at);
+        let smooth = self.loss + 0.5 * (dot(&self.gradient, &step) + dot(gradient, &step));
+        if (smooth - loss).abs() <= ROUGH_LOSS * loss { smooth } else { loss }
     }
 
     /// A next point, with this Hessian corrected by how the gradient has changed: BFGS (Nocedal and Wright 2006, formula 6.19).
@@ -134,6 +157,25 @@ struct State {
     known: Vec<Option<Known>>,
     /// Norm of the gradient where the leader began.
     reference: Option<f64>,
+    /// While rows are asked roughly: the survey, to begin anew with if that is not good enough.
+    rough: Option<Partial>,
+    /// Passes since the survey.
+    steps: u32,
+}
+
+impl State {
+    /// Of one row in how many a Hessian is made now.
+    fn hessian_of(&self) -> usize {
+        if self.rough.is_some() && self.steps < FAR_STEPS { FAR_PART } else { 1 }
+    }
+}
+
+/// What a step asks.
+#[derive(Serialize, Deserialize)]
+struct Question {
+    each: Vec<Message>,
+    /// Where seven digits are enough: the scales of the slots, and [`State::hessian_of`].
+    rough: Option<(Vec<f64>, usize)>,
 }
 
 impl Path {
@@ -157,16 +199,51 @@ impl Path {
         Ok(())
     }
 
+    /// What single fits would hear of a shard, to seven digits.
+    fn roughly(&self, each: &[Message], scale: &[f64], every: usize, shard: &EncodedShard) -> Result<Vec<Partial>, LearnError> {
+        let (leader, mut asked, mut any) = (&self.models[self.leader], Vec::new(), None);
+        for message in each {
+            let (Message::Gradient(point) | Message::SecondOrder { point, .. }) = message else { continue };
+            let slots = point.weight.iter().zip(scale).map(|(weight, scale)| weight / scale);
+            let hessian_of = matches!(message, Message::SecondOrder { .. }).then_some(every);
+            asked.push(rough::Asked { coefficients: std::iter::once(point.intercept).chain(slots).collect(), hessian_of });
+            any = Some(point);
+        }
+        let point = any.filter(|point| [point.shift.len(), scale.len()] == [leader.schema.width(); 2]);
+        let point = point.ok_or_else(|| LearnError::Data("a step is of another schema than the fit".into()))?;
+        let (design, rows) = leader.rows(shard, shard.range(Segment::Train), point.class_weight)?;
+        let sums = rough::logistic(leader.level, &design, Affine { shift: &point.shift, scale }, rows, &asked);
+        let partial = |crate::kernels::SecondOrder { loss, gradient, hessian }| {
+            if !hessian.is_empty() {
+                return Partial::SecondOrder { loss, gradient, hessian };
+            }
+            let sums = gradient[1..].iter().zip(scale).map(|(sum, scale)| sum / scale).collect();
+            Partial::Gradient { loss, residual: gradient[0], sums }
+        };
+        Ok(sums.into_iter().map(partial).collect())
+    }
+
+    /// Whether rough answers are worth a try. Weights must lie well within what an f32 holds.
+    fn may_be_rough(&self, state: &State, survey: &Partial) -> bool {
+        let (Partial::Survey(survey), Some(scaling)) = (survey, &state.fits[self.leader].scaling) else { return false };
+        let Glm { loss, schema, .. } = &self.models[self.leader];
+        *loss == Loss::Logistic
+            && survey.rows >= MANY_ROWS * (schema.width() as u64 + 1)
+            && !numeric_slots(schema).contains(&false)
+            && scaling.factor.iter().chain(&[scaling.weight]).all(|size| (1e-12..1e18).contains(size))
+    }
+
     /// What the rows answered to a model.
     fn answer(&self, state: &mut State, at: usize, total: Option<Partial>) -> Result<Known, LearnError> {
-        let model = &self.models[at];
+        let (model, is_partial) = (&self.models[at], state.hessian_of() > 1);
         let (scaling, optimizer) = begun(&mut state.fits[at])?;
         let total = total.filter(|total| total.is_of(model.schema.features.len(), model.schema.width()));
         let point = optimizer.ask().to_vec();
         match (total, &state.known[at]) {
             (Some(Partial::SecondOrder { loss, gradient, hessian }), _) => {
                 let (gradient, hessian) = model.slope_and_bend(scaling, &gradient, hessian);
-                Ok(Known { at: point, loss: loss / scaling.weight, gradient, hessian, stale: 0.0, age: 0 })
+                let (stale, age) = if is_partial { (1.0, BY_SECANTS) } else { (0.0, 0) };
+                Ok(Known { at: point, loss: loss / scaling.weight, gradient, hessian, stale, age })
             }
             (Some(Partial::Gradient { loss, residual, sums }), Some(last)) => {
                 Ok(last.moved(point, loss / scaling.weight, model.slope(scaling, residual, &sums)))
@@ -222,7 +299,7 @@ impl Path {
 
 impl Algorithm for Path {
     type State = State;
-    type Message = Vec<Message>;
+    type Message = Question;
     type Chapter = ();
     type Local = ();
     type Partial = Vec<Option<Partial>>;
@@ -232,9 +309,9 @@ impl Algorithm for Path {
         Ok(State::default())
     }
 
-    fn message(&self, state: &State) -> Vec<Message> {
+    fn message(&self, state: &State) -> Question {
         if state.fits.is_empty() {
-            return vec![Message::Survey];
+            return Question { each: vec![Message::Survey], rough: None };
         }
         let of = |at: usize| {
             let last = state.known[at].as_ref().zip(state.fits[at].optimizer.as_ref());
@@ -246,29 +323,49 @@ impl Algorithm for Path {
                 asked => asked,
             }
         };
-        self.asking(state).into_iter().map(of).collect()
+        let scaling = state.fits[self.leader].scaling.as_ref().filter(|_| state.rough.is_some());
+        let rough = scaling.map(|scaling| (scaling.factor.clone(), state.hessian_of()));
+        Question { each: self.asking(state).into_iter().map(of).collect(), rough }
     }
 
-    fn partial(&self, messages: &Vec<Message>, _: &[()], shard: &EncodedShard, (): &()) -> Option<Self::Partial> {
-        messages.iter().map(|message| self.models[self.leader].partial(message, &[], shard, &()).map(Some)).collect()
+    fn partial(&self, Question { each, rough }: &Question, _: &[()], shard: &EncodedShard, (): &()) -> Option<Self::Partial> {
+        if let Some((scale, every)) = rough.as_ref().filter(|_| !shard.range(Segment::Train).is_empty()) {
+            let partials = self.roughly(each, scale, *every, shard);
+            return Some(
+                partials.unwrap_or_else(|e| vec![Partial::Fault(e.to_string()); each.len()]).into_iter().map(Some).collect(),
+            );
+        }
+        each.iter().map(|message| self.models[self.leader].partial(message, &[], shard, &()).map(Some)).collect()
     }
 
-    fn sum_bytes(&self, messages: &Vec<Message>) -> usize {
-        messages.iter().map(|message| self.models[self.leader].sum_bytes(message)).sum()
+    fn sum_bytes(&self, question: &Question) -> usize {
+        question.each.iter().map(|message| self.models[self.leader].sum_bytes(message)).sum()
     }
 
     fn update(&self, state: &mut State, total: Option<Self::Partial>) -> Result<Progress, LearnError> {
         let mut totals = total.unwrap_or_default().into_iter();
         if state.fits.is_empty() {
-            return self.begin(state, totals.next().flatten()).map(|()| Progress::Continue);
+            let survey = totals.next().flatten();
+            self.begin(state, survey.clone())?;
+            state.rough = survey.filter(|survey| self.may_be_rough(state, survey));
+            return Ok(Progress::Continue);
         }
         for at in self.asking(state) {
-            let known = self.answer(state, at, totals.next().flatten())?;
+            let mut known = self.answer(state, at, totals.next().flatten())?;
+            if state.rough.is_some() {
+                if !known.is_well_conditioned() {
+                    let survey = std::mem::take(state).rough;
+                    return self.begin(state, survey).map(|()| Progress::Continue);
+                }
+                known.loss =
+                    state.known[at].as_ref().map_or(known.loss, |last| last.smoothed(&known.at, known.loss, &known.gradient));
+            }
             self.go_on(state, at, known.clone())?;
             if at == self.leader {
                 self.follow(state, &known)?;
             }
         }
+        state.steps += 1;
         Ok(if self.asking(state).is_empty() { Progress::Done } else { Progress::Continue })
     }
 

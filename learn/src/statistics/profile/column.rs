@@ -82,30 +82,42 @@ impl Part {
 
     fn texts(codes: &[u32], texts: &[Box<[u8]>], rows: Range<usize>, drawn: &[usize]) -> Self {
         let all = counted(codes[rows.clone()].iter(), texts);
-        let nulls = rows.len() as u64 - total(&all);
-        let drawn = counted(drawn.iter().map(|row| &codes[*row]), texts);
-        Part::Texts { rows: rows.len() as u64, nulls, values: Values { distinct: Distinct::of_runs(all), drawn } }
+        let nulls = rows.len() as u64 - all.iter().map(|(_, count)| count).sum::<u64>();
+        // Many texts are neither copied nor sorted.
+        let bits = all.iter().map(|&(text, _)| if is_long(text) { shortened(text).bits() } else { xxh3_64(text) });
+        let distinct = Distinct::of_many(bits).unwrap_or_else(|| Distinct::of_runs(sorted(&all)));
+        let drawn = sorted(&counted(drawn.iter().map(|row| &codes[*row]), texts));
+        Part::Texts { rows: rows.len() as u64, nulls, values: Values { distinct, drawn } }
     }
 }
 
 /// Texts with how often their codes stand there; nulls are passed over.
-fn counted<'a>(codes: impl Iterator<Item = &'a u32>, texts: &[Box<[u8]>]) -> Runs<Vec<u8>, u64> {
+fn counted<'a>(codes: impl Iterator<Item = &'a u32>, texts: &'a [Box<[u8]>]) -> Vec<(&'a [u8], u64)> {
     let mut counts = vec![0_u64; texts.len()];
     for code in codes {
         if let Some(count) = counts.get_mut(*code as usize) {
             *count += 1;
         }
     }
-    let seen = texts.iter().zip(counts).filter(|(_, count)| *count > 0);
-    let mut seen: Vec<(Vec<u8>, u64)> = seen.map(|(text, count)| (shortened(text), count)).collect();
+    texts.iter().map(|text| &text[..]).zip(counts).filter(|(_, count)| *count > 0).collect()
+}
+
+/// Counted texts as they are kept.
+fn sorted(counted: &[(&[u8], u64)]) -> Runs<Vec<u8>, u64> {
+    let mut seen: Vec<(Vec<u8>, u64)> = counted.iter().map(|&(text, count)| (shortened(text), count)).collect();
     seen.sort_unstable();
     runs_of_sorted(seen)
+}
+
+/// Whether [`shortened`] changes a text.
+pub fn is_long(text: &[u8]) -> bool {
+    text.len() > LONGEST
 }
 
 /// A text as it is kept: of one that is long the beginning, a mark, and digits that tell it from others with the same
 /// beginning.
 pub fn shortened(text: &[u8]) -> Vec<u8> {
-    if text.len() <= LONGEST {
+    if !is_long(text) {
         return text.to_vec();
     }
     // No letter is cut into pieces.
@@ -184,5 +196,16 @@ mod tests {
         assert_eq!(short("Zürich"), "Zürich");
         let (a, b) = (short(&long("a")), short(&long("b")));
         assert!(a.starts_with(&"ü".repeat(22)) && a.len() <= LONGEST && a != b, "{a} {b}");
+    }
+
+    #[test]
+    fn texts_that_are_not_sorted_give_the_same_sketch() {
+        let codes: Vec<u32> = (0..1_000).collect();
+        for different in [3_usize, 256, 257, 1_000] {
+            let text = |i: usize| format!("{}{i}", "x".repeat(i % 90)).into_bytes().into_boxed_slice();
+            let texts: Vec<Box<[u8]>> = (0..1_000_usize).map(|i| text(i % different)).collect();
+            let Part::Texts { values, .. } = Part::texts(&codes, &texts, 0..1_000, &[]) else { panic!("they are texts") };
+            assert_eq!(values.distinct, Distinct::of_runs(sorted(&counted(codes.iter(), &texts))));
+        }
     }
 }

@@ -84,6 +84,18 @@ impl Sketch {
 }
 
 impl<V: Valued> Distinct<V> {
+    /// The sketch of values with these bits, where the first of them show that they are many.
+    pub(super) fn of_many(bits: impl Iterator<Item = u64> + Clone) -> Option<Self> {
+        let mut first: Vec<u64> = bits.clone().take(2 * FEW).collect();
+        first.sort_unstable();
+        first.dedup();
+        (first.len() > FEW).then(|| {
+            let mut sketch = Sketch(vec![0; REGISTERS]);
+            bits.for_each(|bits| sketch.see(bits));
+            Self::Many(sketch)
+        })
+    }
+
     /// From runs of all values.
     pub(super) fn of_runs(runs: Runs<V, u64>) -> Self {
         if runs.len() <= FEW { Self::Few(runs) } else { Self::Many(Sketch::of(runs.iter().map(|(value, _)| value))) }

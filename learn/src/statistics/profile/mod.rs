@@ -9,7 +9,7 @@ mod summary;
 
 use serde::{Deserialize, Serialize};
 
-pub use column::shortened;
+pub use column::{is_long, shortened};
 pub use draw::{Draw, SAMPLE};
 
 use column::{Part, described};

@@ -1,0 +1,243 @@
+//! Logistic loss, gradient and Hessian of several linear functions in one pass, to seven digits: numeric columns are standardised into f32
+//! once for all functions, and short sums in f32 are gathered in f64. Searches compare models by it; none that is kept is fitted so.
+
+use super::level::{Kernel, Level, Vector, prefetch};
+use super::{Affine, Design, LANES, Rows, SecondOrder, Term, lane_sum};
+
+/// Rows at a time: some dozens of columns stay in the nearest cache.
+const ROWS: usize = 128;
+/// Rows whose margins stay in registers.
+const STRIP: usize = 64;
+/// Tiles that are summed in f32.
+const SHORT: usize = 16;
+
+/// A number for every row at hand.
+#[derive(Clone, Copy)]
+#[repr(align(64))]
+struct Tile([f32; ROWS]);
+
+/// A linear function of the columns `[1, t_1 … t_p]`, and what is wanted of it.
+pub struct Asked {
+    /// p + 1 values.
+    pub coefficients: Vec<f64>,
+    /// The Hessian, estimated from one row in so many; absent: it stays empty.
+    pub hessian_of: Option<usize>,
+}
+
+/// The sums of each function over all rows of a design.
+///
+/// # Panics
+/// If a column is not numeric, or lengths differ.
+pub fn logistic(level: Level, design: &Design<'_>, affine: Affine<'_>, rows: Rows<'_>, asked: &[Asked]) -> Vec<SecondOrder> {
+    rows.check(design);
+    level.run(Rough { design, affine, rows, asked })
+}
+
+struct Rough<'a> {
+    design: &'a Design<'a>,
+    affine: Affine<'a>,
+    rows: Rows<'a>,
+    asked: &'a [Asked],
+}
+
+/// Of one function: its loss, gradient and Hessian, one behind the other.
+struct Sums {
+    coefficients: Vec<f32>,
+    short: Vec<[f32; LANES]>,
+    long: Vec<f64>,
+    /// Rows in the Hessian.
+    seen: usize,
+}
+
+impl Sums {
+    fn new(asked: &Asked) -> Self {
+        let side = asked.coefficients.len();
+        let count = 1 + side + asked.hessian_of.map_or(0, |_| side * (side + 1) / 2);
+        let coefficients = asked.coefficients.iter().map(|c| *c as f32).collect();
+        Self { coefficients, short: vec![[0.0; LANES]; count], long: vec![0.0; count], seen: 0 }
+    }
+
+    #[inline(always)]
+    fn gather(&mut self) {
+        for (long, short) in self.long.iter_mut().zip(&mut self.short) {
+            *long += lane_sum(&std::mem::take(short).map(f64::from));
+        }
+    }
+
+    fn finish(self, rows: usize) -> SecondOrder {
+        let (gradient, hessian) = self.long[1..].split_at(self.coefficients.len());
+        let hessian = hessian.iter().map(|sum| sum * (rows as f64 / self.seen.max(1) as f64)).collect();
+        SecondOrder { loss: self.long[0], gradient: gradient.to_vec(), hessian }
+    }
+}
+
+impl Kernel for Rough<'_> {
+    type Output = Vec<SecondOrder>;
+
+    #[inline(always)]
+    fn run<V: Vector>(self) -> Self::Output {
+        let mut all: Vec<Sums> = self.asked.iter().map(Sums::new).collect();
+        let mut columns = vec![Tile([1.0; ROWS]); self.design.width + 1];
+        let [mut margin, mut loss, mut residual, mut curvature, mut bent] = [Tile([0.0; ROWS]); 5];
+        for (number, at) in (0..self.design.rows).step_by(ROWS).enumerate() {
+            let n = ROWS.min(self.design.rows - at);
+            self.standardise(at, n, &mut columns[1..]);
+            let [sign, weight, offset] = self.roles(at, n);
+            for (asked, sums) in self.asked.iter().zip(&mut all) {
+                margins(&columns, &sums.coefficients, &offset, &mut margin);
+                for i in 0..ROWS {
+                    let (value, slope, bend) = softplus(sign.0[i] * margin.0[i]);
+                    (loss.0[i], residual.0[i], curvature.0[i]) = (value, weight.0[i] * sign.0[i] * slope, weight.0[i] * bend);
+                }
+                products(&loss, std::slice::from_ref(&weight), &mut sums.short);
+                products(&residual, &columns, &mut sums.short[1..]);
+                if asked.hessian_of.is_some_and(|every| number % every == 0) {
+                    let mut first = 1 + columns.len();
+                    for (j, column) in columns.iter().enumerate() {
+                        for i in 0..ROWS {
+                            bent.0[i] = curvature.0[i] * column.0[i];
+                        }
+                        products(&bent, &columns[j..], &mut sums.short[first..]);
+                        first += columns.len() - j;
+                    }
+                    sums.seen += n;
+                }
+                if number % SHORT == SHORT - 1 || at + n == self.design.rows {
+                    sums.gather();
+                }
+            }
+        }
+        all.into_iter().map(|sums| sums.finish(self.design.rows)).collect()
+    }
+}
+
+impl Rough<'_> {
+    #[inline(always)]
+    fn standardise(&self, at: usize, n: usize, columns: &mut [Tile]) {
+        for ((slot, term), out) in self.design.terms.iter().zip(columns) {
+            let (shift, scale) = (self.affine.shift[*slot], self.affine.scale[*slot]);
+            match term {
+                Term::F32(x) => {
+                    // What of the shift an f32 cannot hold is taken off afterwards.
+                    let (near, rest) = (shift as f32, (shift - f64::from(shift as f32)) as f32);
+                    for (t, x) in out.0.iter_mut().zip(ahead(&x[at..at + n])) {
+                        *t = (x - near - rest) * scale as f32;
+                    }
+                }
+                Term::F64(x) => {
+                    for (t, x) in out.0.iter_mut().zip(ahead(&x[at..at + n])) {
+                        *t = ((x - shift) * scale) as f32;
+                    }
+                }
+                _ => unreachable!("columns are numeric"),
+            }
+        }
+    }
+
+    /// What makes a margin that of the wrong class, weights and offsets. Rows past the end weigh nothing.
+    #[inline(always)]
+    fn roles(&self, at: usize, n: usize) -> [Tile; 3] {
+        let [mut sign, mut weight, mut offset] = [Tile([0.0; ROWS]); 3];
+        let [negative, positive] = self.rows.class_weight.unwrap_or([1.0; 2]);
+        for ((sign, weight), y) in sign.0.iter_mut().zip(&mut weight.0).zip(ahead(&self.rows.target[at..at + n])) {
+            (*sign, *weight) = if *y > 0.5 { (-1.0, positive as f32) } else { (1.0, negative as f32) };
+        }
+        for (weight, own) in weight.0.iter_mut().zip(self.rows.weight.map_or(&[][..], |all| &all[at..at + n])) {
+            *weight *= *own as f32;
+        }
+        for (offset, own) in offset.0.iter_mut().zip(self.rows.offset.map_or(&[][..], |all| &all[at..at + n])) {
+            *offset = *own as f32;
+        }
+        [sign, weight, offset]
+    }
+}
+
+/// Asks the memory for the rows behind these.
+#[inline(always)]
+fn ahead<T>(rows: &[T]) -> &[T] {
+    for line in (0..ROWS * size_of::<T>()).step_by(64) {
+        prefetch(rows.as_ptr().wrapping_add(ROWS).wrapping_byte_add(line));
+    }
+    rows
+}
+
+#[inline(always)]
+fn margins(columns: &[Tile], coefficients: &[f32], offset: &Tile, out: &mut Tile) {
+    for (part, out) in out.0.as_chunks_mut::<STRIP>().0.iter_mut().enumerate() {
+        let mut sums = offset.0.as_chunks::<STRIP>().0[part];
+        for (column, coefficient) in columns.iter().zip(coefficients) {
+            let column = &column.0.as_chunks::<STRIP>().0[part];
+            for i in 0..STRIP {
+                sums[i] += coefficient * column[i];
+            }
+        }
+        *out = sums;
+    }
+}
+
+/// Adds the product with each column to its lanes.
+#[inline(always)]
+fn products(left: &Tile, columns: &[Tile], sums: &mut [[f32; LANES]]) {
+    for (right, lanes) in columns.iter().zip(sums) {
+        let mut own = [0.0; LANES];
+        for (left, right) in left.0.as_chunks::<LANES>().0.iter().zip(right.0.as_chunks::<LANES>().0) {
+            for l in 0..LANES {
+                own[l] += left[l] * right[l];
+            }
+        }
+        for l in 0..LANES {
+            lanes[l] += own[l];
+        }
+    }
+}
+
+/// ln(1 + e^s) with its two derivatives: e = e^−|s| by Taylor's series after Cody and Waite's reduction, ln(1 + e) = 2 artanh(e / (2 + e)).
+#[inline(always)]
+fn softplus(s: f32) -> (f32, f32, f32) {
+    const ROUND: f32 = 12_582_912.0;
+    const LN_2: [f32; 2] = [355.0 / 512.0, (std::f64::consts::LN_2 - 355.0 / 512.0) as f32];
+    let x = if s.abs() > 40.0 { -40.0 } else { -s.abs() };
+    let shifted = x * std::f32::consts::LOG2_E + ROUND;
+    let r = x - (shifted - ROUND) * LN_2[0] - (shifted - ROUND) * LN_2[1];
+    let power = f32::from_bits(shifted.to_bits().wrapping_add(127) << 23);
+    let e = power * polynomial(r, [1.0, 1.0, 0.5, 1.0 / 6.0, 1.0 / 24.0, 1.0 / 120.0, 1.0 / 720.0, 1.0 / 5040.0]);
+    let (large, z) = (1.0 / (1.0 + e), e / (2.0 + e));
+    let log = z * polynomial(z * z, [2.0, 2.0 / 3.0, 0.4, 2.0 / 7.0, 2.0 / 9.0, 2.0 / 11.0, 2.0 / 13.0, 2.0 / 15.0]);
+    (log + if s > 0.0 { s } else { 0.0 }, if s > 0.0 { large } else { e * large }, e * large * large)
+}
+
+/// By Estrin's scheme, the lowest power first.
+#[inline(always)]
+fn polynomial(x: f32, c: [f32; 8]) -> f32 {
+    let square = x * x;
+    (c[0] + c[1] * x) + square * ((c[2] + c[3] * x) + square * ((c[4] + c[5] * x) + square * (c[6] + c[7] * x)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kernels::{Linear, Loss, second_order};
+    use crate::philox::Stream;
+
+    #[test]
+    fn sums_are_those_in_f64_to_six_digits_and_the_same_at_every_level() {
+        let draw = |column| (0..5_001).map(move |row| Stream::new(1, "rough", column, 0).uniform(row));
+        let narrow: Vec<f32> = draw(0).map(|u| 1e5 + u as f32).collect();
+        let [wide, weight, offset] = [1, 2, 3].map(|column| draw(column).collect::<Vec<f64>>());
+        let target: Vec<f64> = draw(4).map(f64::round).collect();
+        let design = Design { terms: vec![(0, Term::F32(&narrow)), (1, Term::F64(&wide))], rows: 5_001, width: 2 };
+        let rows = Rows { target: &target, weight: Some(&weight), offset: Some(&offset), class_weight: Some([0.5, 3.0]) };
+        let affine = Affine { shift: &[100_000.497, 0.5], scale: &[3.0, 4.0] };
+        for b in [0.0, 1.0, 70.0] {
+            let linear = Linear { intercept: -0.3, shift: affine.shift, weight: &[3.0 * b, -4.0] };
+            let exact = second_order(Level::detect(), Loss::Logistic, &design, linear, affine, rows);
+            let asked = [Some(1), None].map(|hessian_of| Asked { coefficients: vec![-0.3, b, -1.0], hessian_of });
+            let found = logistic(Level::detect(), &design, affine, rows, &asked);
+            assert!(Level::available().into_iter().all(|level| logistic(level, &design, affine, rows, &asked) == found));
+            assert_eq!(found[1], SecondOrder { hessian: Vec::new(), ..found[0].clone() });
+            let flat = |s: &SecondOrder| [&[s.loss][..], &s.gradient, &s.hessian].concat();
+            let is_near = |(a, b): (f64, f64)| (a - b).abs() < 3e-7 * (5_001.0 + b.abs());
+            assert!(flat(&found[0]).into_iter().zip(flat(&exact)).all(is_near), "{found:?} beside {exact:?}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Texts numbered in the order in which they come. Most words and categories have eight bytes or fewer: those stand in the
+//! table itself, and are found with one look at the memory.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Bytes up to which key and length say all of a text.
+const SHORT: usize = 8;
+/// The code of a free place.
+const FREE: u32 = u32::MAX;
+
+/// A place of the table.
+#[derive(Debug, Clone, Copy)]
+struct Place {
+    /// The bytes of a short text, the hash of a longer one.
+    key: u64,
+    /// Its length; one more than [`SHORT`] for all longer ones.
+    length: u32,
+    code: u32,
+}
+
+impl Place {
+    const EMPTY: Self = Self { key: 0, length: 0, code: FREE };
+
+    #[inline]
+    fn of(text: &[u8], code: u32) -> Self {
+        let n = text.len();
+        let key = match (text.first_chunk::<4>(), text.last_chunk::<4>()) {
+            _ if n > SHORT => xxh3_64(text),
+            (Some(first), Some(last)) => u64::from(u32::from_le_bytes(*first)) | (u64::from(u32::from_le_bytes(*last)) << 32),
+            _ if n == 0 => 0,
+            _ => u64::from(u32::from_le_bytes([text[0], text[n / 2], text[n - 1], 0])),
+        };
+        Self { key, length: n.min(SHORT + 1) as u32, code }
+    }
+
+    /// Evenly spread bits: where the search for it begins.
+    #[inline]
+    fn home(self) -> usize {
+        let mixed = (self.key ^ (self.key >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+        ((mixed ^ (mixed >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53) >> 32) as usize
+    }
+}
+
+/// Texts and their codes, from 0 on.
+#[derive(Debug, Clone)]
+pub struct Lexicon {
+    /// An open table: a power of two, at least half of it free.
+    places: Vec<Place>,
+    /// Text `i` is `bytes[ends[i]..ends[i + 1]]`.
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Default for Lexicon {
+    fn default() -> Self {
+        Self { places: vec![Place::EMPTY; 32], bytes: Vec::new(), ends: vec![0] }
+    }
+}
+
+impl Lexicon {
+    /// The code of a text that is known.
+    #[inline]
+    pub fn find(&self, text: &[u8]) -> Option<u32> {
+        let code = self.places[self.place(text)].code;
+        (code != FREE).then_some(code)
+    }
+
+    /// The code of a text: the next one if it is new.
+    #[inline]
+    pub fn code(&mut self, text: &[u8]) -> u32 {
+        self.find(text).unwrap_or_else(|| self.push(text))
+    }
+
+    /// Gives a text the next code, even if it had one.
+    pub fn push(&mut self, text: &[u8]) -> u32 {
+        if self.ends.len() * 2 > self.places.len() {
+            self.grow();
+        }
+        let (at, code) = (self.place(text), (self.ends.len() - 1) as u32);
+        self.places[at] = Place::of(text, code);
+        self.bytes.extend_from_slice(text);
+        self.ends.push(self.bytes.len());
+        code
+    }
+
+    /// The text of a code.
+    ///
+    /// # Panics
+    /// If the code was not given out.
+    #[inline]
+    pub fn text(&self, code: u32) -> &[u8] {
+        &self.bytes[self.ends[code as usize]..self.ends[code as usize + 1]]
+    }
+
+    /// All codes, in the bytewise order of their texts.
+    pub fn ascending(&self) -> Vec<u32> {
+        let beginning = |text: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| text.get(at).copied().unwrap_or(0)));
+        let codes = 0..(self.ends.len() - 1) as u32;
+        let mut order: Vec<(u64, u32)> = codes.map(|code| (beginning(self.text(code)), code)).collect();
+        order.sort_unstable_by_key(|(beginning, _)| *beginning);
+        for alike in order.chunk_by_mut(|a, b| a.0 == b.0) {
+            alike.sort_unstable_by_key(|(_, code)| self.text(*code));
+        }
+        order.into_iter().map(|(_, code)| code).collect()
+    }
+
+    /// The place that holds a text, or the free one where it belongs.
+    #[inline]
+    fn place(&self, text: &[u8]) -> usize {
+        let (wanted, mask) = (Place::of(text, FREE), self.places.len() - 1);
+        let mut at = wanted.home() & mask;
+        loop {
+            let Place { key, length, code } = self.places[at];
+            let alike = key == wanted.key && length == wanted.length;
+            if code == FREE || (alike && (text.len() <= SHORT || self.text(code) == text)) {
+                return at;
+            }
+            at = (at + 1) & mask;
+        }
+    }
+
+    fn grow(&mut self) {
+        let mut places = vec![Place::EMPTY; self.places.len() * 2];
+        let mask = places.len() - 1;
+        for place in self.places.iter().filter(|place| place.code != FREE) {
+            let mut at = place.home() & mask;
+            while places[at].code != FREE {
+                at = (at + 1) & mask;
+            }
+            places[at] = *place;
+        }
+        self.places = places;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_of_every_length_stay_apart_and_are_sorted() {
+        // All texts of up to eleven bytes 0 and 1.
+        let of_length = |n: u32| (0..1_u32 << n).map(move |bits| (0..n).map(|at| ((bits >> at) & 1) as u8).collect::<Vec<u8>>());
+        let mut texts: Vec<Vec<u8>> = (0..12).flat_map(of_length).collect();
+        let mut lexicon = Lexicon::default();
+        for known in [false, true] {
+            for (text, code) in texts.iter().zip(0_u32..) {
+                assert_eq!(lexicon.find(text), known.then_some(code));
+                assert_eq!(lexicon.code(text), code);
+            }
+        }
+        texts.sort_unstable();
+        let sorted: Vec<Vec<u8>> = lexicon.ascending().into_iter().map(|code| lexicon.text(code).to_vec()).collect();
+        assert_eq!(sorted, texts);
+        assert_eq!(lexicon.push(&[1]), 4095);
+        assert_eq!(lexicon.find(&[1]), Some(4095));
+    }
+}

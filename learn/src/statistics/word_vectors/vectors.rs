@@ -1,0 +1,98 @@
+//! Words with their vectors, as a model keeps them.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::program::encode;
+
+/// Words, each with as many finite numbers.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(into = "Written", try_from = "Written")]
+pub struct Vectors {
+    words: Vec<String>,
+    numbers: Vec<f32>,
+    digest: u128,
+}
+
+impl Vectors {
+    /// Of words in bytewise order, and their vectors one behind the other.
+    pub(super) fn new(words: Vec<String>, numbers: Vec<f32>) -> Result<Self, String> {
+        if !(words.is_sorted() && numbers.len().is_multiple_of(words.len()) && numbers.iter().all(|x| x.is_finite())) {
+            return Err(DAMAGED.to_owned());
+        }
+        let digest = if words.is_empty() { 0 } else { xxh3_128(&encode(&(&words, &numbers))) };
+        Ok(Self { words, numbers, digest })
+    }
+
+    /// The words, bytewise ascending.
+    pub fn words(&self) -> &[String] {
+        &self.words
+    }
+
+    /// Numbers of a vector; 0 without words.
+    pub fn size(&self) -> usize {
+        self.numbers.len() / self.words.len().max(1)
+    }
+
+    /// The vector of a word, if it is known.
+    pub fn of(&self, word: &str) -> Option<&[f32]> {
+        let size = self.size();
+        place(&self.words, word).map(|at| &self.numbers[at * size..][..size])
+    }
+
+    /// A hash of all of it.
+    pub fn digest(&self) -> u128 {
+        self.digest
+    }
+}
+
+/// Where a word stands among words in bytewise order.
+pub(super) fn place(words: &[String], word: &str) -> Option<usize> {
+    words.binary_search_by(|known| known.as_str().cmp(word)).ok()
+}
+
+const DAMAGED: &str = "word vectors are damaged: sorted words expected, each with as many finite numbers";
+
+/// Numbers stand as eight hexadecimal digits of their bits: millions of JSON values would take many times the room.
+#[derive(Serialize, Deserialize)]
+struct Written {
+    words: Vec<String>,
+    bits: String,
+}
+
+impl From<Vectors> for Written {
+    fn from(vectors: Vectors) -> Self {
+        let bytes = vectors.numbers.iter().flat_map(|x| x.to_be_bytes());
+        let bits =
+            bytes.flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(u32::from(digit), 16)).collect();
+        Self { words: vectors.words, bits }
+    }
+}
+
+impl TryFrom<Written> for Vectors {
+    type Error = String;
+
+    fn try_from(Written { words, bits }: Written) -> Result<Self, String> {
+        let number = |at: usize| u32::from_str_radix(bits.get(at..at + 8)?, 16).ok().map(f32::from_bits);
+        let numbers: Option<Vec<f32>> = (0..bits.len()).step_by(8).map(number).collect();
+        Self::new(words, numbers.ok_or(DAMAGED)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn vectors_are_written_by_their_bits() {
+        let written = json!({"words": ["a", "b"], "bits": "3f800000c0200000"});
+        let vectors: Vectors = from_value(written.clone()).unwrap();
+        assert_eq!((vectors.of("b"), vectors.of("c")), (Some(&[-2.5_f32][..]), None));
+        assert_eq!(json!(vectors), written);
+        for bits in ["3f800000", "3f800000c02", "3f8000007fc00000", "3f800000c020000x"] {
+            assert!(from_value::<Vectors>(json!({"words": ["a", "b"], "bits": bits})).is_err(), "{bits}");
+        }
+    }
+}
