@@ -13,3 +13,17 @@ pub fn raise_limit() {
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
     }
 }
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_a_service_is_raised() {
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        assert!(setrlimit(Resource::Nofile, Rlimit { current: Some(1024), maximum }).is_ok());
+        raise_limit();
+        assert_eq!(getrlimit(Resource::Nofile).current, Some(maximum.unwrap_or(MOST).min(MOST)));
+    }
+}

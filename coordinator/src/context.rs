@@ -121,16 +121,21 @@ impl From<&Estimate> for v1::JobEstimate {
 pub fn now() -> Millis {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
-    let (time, at) = last.get_or_insert_with(|| (wall, Instant::now()));
-    let passed = at.elapsed().as_millis() as u64;
-    if passed > 0 || wall > *time {
-        (*time, *at) = (wall.max(*time + passed), Instant::now());
-    }
-    Millis(*time)
+    let instant = Instant::now();
+    Millis(steady(last.get_or_insert((wall, instant)), wall, instant))
 }
 
-/// The last time that was told, and when: where the system's clock is set back, time goes on from there, or deadlines and the
-/// silence of workers would stand still.
+/// The later of the system's clock and of where it would be by now. Counted from one moment, so that no fractions get lost.
+fn steady(last: &mut (u64, Instant), wall: u64, instant: Instant) -> u64 {
+    let counted = last.0 + instant.duration_since(last.1).as_millis() as u64;
+    if wall > counted {
+        *last = (wall, instant);
+    }
+    wall.max(counted)
+}
+
+/// The last time that was taken from the system's clock, and when: where that is set back, time goes on from there, or deadlines
+/// and the silence of workers would stand still.
 static LAST: Mutex<Option<(u64, Instant)>> = Mutex::new(None);
 
 impl Context {
@@ -174,4 +179,21 @@ impl Context {
 /// What callers of a coordinator that stops are told; their jobs go on when it is back.
 pub fn stopping() -> Status {
     Status::unavailable("the coordinator is stopping; its jobs go on when it is back")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_goes_on_at_its_pace_when_the_clock_is_set_back() {
+        let start = Instant::now();
+        let mut last = (5_000_000, start);
+        let mut told = |wall: u64, micros: u64| steady(&mut last, wall, start + Duration::from_micros(micros));
+        for micros in (0..1_000_000).step_by(1_900) {
+            assert_eq!(told(1_400_000 + micros / 1_000, micros), 5_000_000 + micros / 1_000);
+        }
+        assert_eq!(told(9_000_000, 1_000_000), 9_000_000, "set forward");
+        assert_eq!(told(0, 1_007_000), 9_000_007);
+    }
 }

@@ -20,6 +20,12 @@ const KEEP_LINES: usize = 4_000;
 /// Feeds kept of jobs that have ended; older ones are read from the log and the store.
 const KEEP_ENDED: usize = 200;
 
+/// The level of steps that end no tree or epoch. Only who asks for them gets their lines.
+pub const TRACE: &str = "trace";
+
+/// What learners count that take several steps for one, and what one of them is called.
+const ROUNDS: [(&str, &str); 2] = [("trees", "tree"), ("epochs", "epoch")];
+
 /// Events of one job.
 #[derive(Debug)]
 pub struct Feed {
@@ -141,7 +147,7 @@ const STEP: &str = "step";
 
 impl State {
     fn take(&mut self, event: Event) {
-        if let Some(line) = derived(&event) {
+        if let Some(line) = derived(&event, self.step.as_ref()) {
             self.line(line, true);
         }
         match event {
@@ -203,15 +209,15 @@ impl State {
         }
     }
 
-    /// Makes room: the steps of the older half go first, then whatever is oldest.
+    /// Makes room: the steps of the older half go first, then its trees and epochs, then whatever is oldest.
     fn shorten(&mut self) {
-        let (before, half) = (self.lines.len(), KEEP_LINES / 2);
-        let mut index = 0;
-        self.lines.retain(|line| {
-            index += 1;
-            index > half || line.line.level != "debug"
-        });
-        let spare = KEEP_LINES - KEEP_LINES / 8;
+        let (before, spare) = (self.lines.len(), KEEP_LINES - KEEP_LINES / 8);
+        let newer = self.lines.get(KEEP_LINES / 2).map_or(0, |line| line.number);
+        for level in [TRACE, "debug"] {
+            if self.lines.len() > spare {
+                self.lines.retain(|line| line.number >= newer || line.line.level != level);
+            }
+        }
         let excess = self.lines.len().saturating_sub(spare);
         self.lines.drain(..excess);
         let dropped = before - self.lines.len();
@@ -224,7 +230,7 @@ impl State {
 }
 
 /// The log line of an event that is not one itself.
-fn derived(event: &Event) -> Option<v1::LogLine> {
+fn derived(event: &Event, before: Option<&v1::StepFinished>) -> Option<v1::LogLine> {
     let line = |level: &str, phase: &str, step: Option<u64>, text: String| {
         Some(v1::LogLine { level: level.to_owned(), phase: phase.to_owned(), step, text, ..Default::default() })
     };
@@ -233,10 +239,8 @@ fn derived(event: &Event) -> Option<v1::LogLine> {
         Event::PhaseStarted(e) => line("info", &e.phase, None, format!("phase started: {}", e.detail)),
         Event::PhaseFinished(e) => line("info", &e.phase, None, format!("phase done in {:.3} s", e.seconds)),
         Event::StepFinished(e) => {
-            let values: BTreeMap<&String, &f64> = e.report.iter().collect();
-            let values: Vec<String> = values.iter().map(|(name, value)| format!("{name} {value}")).collect();
-            let colon = if values.is_empty() { "" } else { ": " };
-            line("debug", &e.phase, Some(e.step), format!("step {} done{colon}{}", e.step, values.join(", ")))
+            let (level, text) = of_step(e, before);
+            line(level, &e.phase, Some(e.step), text)
         }
         Event::Note(e) => match e.text.strip_prefix("warning: ") {
             Some(text) => line("warn", "", None, text.to_owned()),
@@ -248,6 +252,30 @@ fn derived(event: &Event) -> Option<v1::LogLine> {
             line(level, "", None, format!("job {}{why}", e.state))
         }
         Event::PhaseProgress(_) | Event::Log(_) => None,
+    }
+}
+
+/// Level and text of a step's line.
+fn of_step(step: &v1::StepFinished, before: Option<&v1::StepFinished>) -> (&'static str, String) {
+    let mut values: BTreeMap<&str, f64> = step.report.iter().map(|(name, value)| (name.as_str(), *value)).collect();
+    let round = ROUNDS.into_iter().find_map(|(name, one)| Some((name, one, values.remove(name)?)));
+    let earlier = |name: &str| before.and_then(|before| before.report.get(name).copied());
+    let what = match round {
+        Some((name, one, count)) if count > 0.0 && earlier(name) != Some(count) => format!("{one} {count}"),
+        None if !values.is_empty() => format!("step {}", step.step),
+        _ => return (TRACE, format!("step {} done", step.step)),
+    };
+    let values: Vec<String> = values.iter().map(|(name, value)| format!("{name} {}", three_digits(*value))).collect();
+    let colon = if values.is_empty() { "" } else { ": " };
+    ("debug", format!("{what} done{colon}{}", values.join(", ")))
+}
+
+/// `0.693`, `1230`, `4.57e-9`.
+fn three_digits(value: f64) -> String {
+    let text = format!("{value:.2e}");
+    match text.parse::<f64>() {
+        Ok(rounded) if rounded == 0.0 || (1e-3..1e6).contains(&rounded.abs()) => rounded.to_string(),
+        _ => text,
     }
 }
 
@@ -347,5 +375,27 @@ mod tests {
         assert!(lines.len() <= KEEP_LINES);
         assert!(lines.iter().any(|l| l.text.ends_with("worker 1 lost")), "{:?}", lines.first());
         assert_eq!(lines.last().and_then(|l| l.step), Some(9_999));
+    }
+
+    #[test]
+    fn a_tree_or_an_epoch_is_one_line() {
+        for (name, one) in ROUNDS {
+            let feed = Feed::new();
+            // More steps than lines are kept.
+            for step in 1..=6_000_u64 {
+                let report = [(name.to_owned(), (step / 20) as f64), ("loss".to_owned(), 2.0 / 3.0)].into();
+                feed.send(Event::StepFinished(v1::StepFinished { phase: "train".into(), step, report }));
+            }
+            let (mut lines, _, _) = feed.lines_since(0);
+            lines.retain(|line| line.level != TRACE);
+            assert_eq!(lines.len(), 300);
+            assert_eq!(lines[2].text, format!("{one} 3 done: loss 0.667"));
+        }
+    }
+
+    #[test]
+    fn numbers_have_three_digits() {
+        let values = [0.0, -0.012_345, 1234.5, 4.567e-9, 1.0e12, f64::NAN];
+        assert_eq!(values.map(three_digits), ["0", "-0.0123", "1230", "4.57e-9", "1.00e12", "NaN"]);
     }
 }

@@ -15,6 +15,9 @@ const OWNER: &str = "owner";
 /// Its name until it is locked: nobody takes a folder for dead that is only being made.
 const UNLOCKED: &str = "owner.new";
 
+/// The system's folder for larger temporary files (file-hierarchy(7)).
+const LARGER: &str = "/var/tmp";
+
 /// A folder of this process alone; removed when dropped, or by the next process that makes one like it.
 #[derive(Debug)]
 pub struct Scratch {
@@ -29,7 +32,7 @@ impl Scratch {
     /// Makes a folder below `parent`, or below the system's folder for temporary files, and removes those that killed
     /// processes left there under the same prefix. No two uses may share a prefix, or the beginning of one.
     pub fn new(parent: Option<&Path>, prefix: &str) -> io::Result<Self> {
-        let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
+        let parent = parent.map_or_else(temporary, Path::to_owned);
         // Before the new one is made: a full disk may have room then.
         sweep(&parent, prefix);
         let folder = tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(&parent)?;
@@ -53,6 +56,22 @@ impl Drop for Scratch {
             _ => {}
         }
     }
+}
+
+/// What `TMPDIR` says; else a folder on a disk, since what is written here is often what memory had no room for.
+fn temporary() -> PathBuf {
+    match std::env::var_os("TMPDIR") {
+        Some(_) => std::env::temp_dir(),
+        None => on_disk(&std::env::temp_dir(), Path::new(LARGER)).to_owned(),
+    }
+}
+
+/// The usual folder, unless it is in memory and the other one does better.
+fn on_disk<'p>(usual: &'p Path, other: &'p Path) -> &'p Path {
+    // TMPFS_MAGIC of statfs(2); its type differs between systems.
+    let in_memory = |folder: &Path| rustix::fs::statfs(folder).is_ok_and(|facts| facts.f_type == 0x0102_1994);
+    let better = in_memory(usual) && !in_memory(other) && rustix::fs::access(other, rustix::fs::Access::WRITE_OK).is_ok();
+    if better { other } else { usual }
 }
 
 /// Locks the owner's file of a new folder; it gets its name last.
@@ -223,5 +242,14 @@ mod tests {
     fn a_place_that_is_not_there_is_an_error() {
         let parent = tempfile::tempdir().unwrap();
         assert!(Scratch::new(Some(&parent.path().join("none")), PREFIX).is_err());
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_disk_goes_before_memory() {
+        let (memory, disk) = (Path::new("/dev/shm"), Path::new(LARGER));
+        assert_eq!(on_disk(memory, disk), disk);
+        assert_eq!(on_disk(disk, memory), disk);
+        assert_eq!(on_disk(memory, &disk.join("sheaf-test-none")), memory);
     }
 }

@@ -83,7 +83,7 @@ fn vehicle_sensors_runs_from_windows_to_predictions() {
     assert!((r2 - 0.7660).abs() < 0.005, "{r2}");
 }
 
-/// The model's metrics, and whether features looked ahead.
+/// One model on clusters of two shapes, and whether features looked ahead.
 fn leaks(name: &str, rows: &str, feature: &str) {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let result = demo(&sheaf, name, rows, &Shape::two()[1]);
@@ -91,6 +91,8 @@ fn leaks(name: &str, rows: &str, feature: &str) {
     let check = result["checks"].as_array().unwrap().iter().find(looked).unwrap();
     assert!(check["passed"] == true && check["rows"].as_u64() > Some(0), "{check}");
     let job = format!("sheaf-demo/{name}/job.yaml");
+    let other = Shape::all()[0].run_job(&sheaf, &job, "other", &["--set", "checks=[{no_look_ahead: 0}]"]).json();
+    assert_eq!((&other["model"]["sha256"], &other["metrics"]), (&result["model"]["sha256"], &result["metrics"]));
     let leaking = sheaf.run(&["run", &job, "--set", "leak=true", "--workers", "1"]);
     let found = format!("`{feature}` has seen the future in");
     assert!(leaking.code != 0 && leaking.stderr.contains(&found), "{}", leaking.stderr);
@@ -180,7 +182,8 @@ fn digits_are_told_apart() {
 fn a_network_reads_digits() {
     let sheaf = example("digits");
     sheaf.write("network.yaml", include_str!("../../examples/digits/network.yaml"));
-    let result = sheaf.run_job("network.yaml", "store", &["--workers", "1"]).json();
+    let [result, three] = Shape::two().map(|shape| shape.run_job(&sheaf, "network.yaml", "store", &[]).json());
+    assert_eq!(result["model"]["sha256"], three["model"]["sha256"]);
     let metrics = &result["metrics"]["test"];
     assert!(metrics["accuracy"].as_f64().unwrap() >= 0.97, "{metrics}");
 }

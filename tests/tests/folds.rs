@@ -87,9 +87,9 @@ fn the_same_folds_for_any_number_of_workers() {
             let outcome = sheaf.run_job("job.yaml", store, more);
             (outcome.sha256(), outcome.json()["folds"].clone(), outcome.json()["metrics"].clone())
         };
-        let one = run("1", &["--workers", "1"]);
-        for workers in ["2", "3", "5"] {
-            assert_eq!(run(workers, &["--workers", workers, "--threads", "1"]), one, "{name}, {workers} workers");
+        let one = run("1", &["--workers", "1", "--threads", "8"]);
+        for (workers, threads) in [("2", "2"), ("3", "1"), ("5", "1")] {
+            assert_eq!(run(workers, &["--workers", workers, "--threads", threads]), one, "{name}, {workers} workers");
         }
         assert_eq!(run("small", &["--workers", "2", "--memory", "64KiB"]), one, "{name}, spilled");
         assert_eq!(run("twice", &["--workers", "2", "--paranoid"]), one, "{name}, asked twice");

@@ -170,10 +170,52 @@ fn a_report_is_one_page_with_a_chart_for_everything() {
         assert!(page.contains(part), "{part}");
     }
     assert_eq!(page.matches("<td class=\"cell\"").count(), 4);
+    assert!(!result["warnings"].to_string().contains("sheaf data profile"), "{}", result["warnings"]);
     let confusion = &result["confusion"]["test"];
     let [[rejected, alarms], [missed, hits]]: [[f64; 2]; 2] = serde_json::from_value(confusion["counts"].clone()).unwrap();
     let all = rejected + alarms + missed + hits;
     assert_eq!((&confusion["classes"], Some(all)), (&json!(["false", "true"]), result["rows"]["test"].as_f64()));
     assert_eq!(Some((rejected + hits) / all), result["metrics"]["test"]["accuracy"].as_f64());
     assert!(missed > alarms, "three of ten are returned, and no feature tells which: {confusion}");
+}
+
+/// Runs a job over five orders of each customer; gives its warnings and its report.
+fn of_customers(sections: &str) -> (Vec<String>, String) {
+    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let mut rows = String::from("id,customer_id,amount,refund,returned\n");
+    for row in 0..1000_u32 {
+        let returned = row * 7 % 10 < 3;
+        writeln!(rows, "{row},{},{}.5,{},{returned}", row / 5, row % 97, if returned { row % 5 + 5 } else { 0 }).unwrap();
+    }
+    sheaf.write("orders.csv", &rows);
+    sheaf.write("job.yaml", &format!("version: 1\nname: orders\ntables: {{t: orders.csv}}\n{sections}\n"));
+    let result = sheaf.run_job("job.yaml", "store", &["--workers", "1", "--report", "report.html"]).json();
+    let page = std::fs::read_to_string(sheaf.folder().join("report.html")).unwrap();
+    (serde_json::from_value(result["warnings"].clone()).unwrap(), page)
+}
+
+#[test]
+fn a_run_warns_of_parted_customers_and_of_a_feature_that_knows_the_answer() {
+    let (warnings, _) = of_customers(
+        "columns: {key: id, target: returned, ignore: customer_id}\nsplit: {by: random, test: 0.3}\n\
+         train: {algorithm: gradient_boosting, objective: binary, trees: 3}",
+    );
+    assert!(warnings.len() == 2 && warnings.iter().all(|warning| warning.contains("sheaf data profile")), "{warnings:?}");
+    assert!(warnings[0].contains("{by: group, column: customer_id}"), "{warnings:?}");
+    assert!(warnings[1].starts_with("test.auc is 1.0000; most of it comes from `refund`"), "{warnings:?}");
+}
+
+#[test]
+fn an_honest_regression_has_no_warning_and_data_in_its_charts() {
+    let (warnings, page) = of_customers(
+        "columns: {key: id, target: amount}\nsplit: {by: group, column: customer_id, test: 0.3}\n\
+         train: {algorithm: linear_regression}",
+    );
+    assert!(warnings.is_empty(), "{warnings:?}");
+    assert!(page.contains("What was predicted, and what was right") && page.contains("Errors (right less predicted)"));
+    let charts = page.split("<svg").skip(1).map(|rest| rest.split_once("</svg>").unwrap().0);
+    let is_mark = |tag: &&str| tag.contains("var(--first)") || tag.contains("var(--second)");
+    let marks: Vec<usize> = charts.map(|chart| chart.split('<').filter(is_mark).count()).collect();
+    // A dot for each test row; bars of errors, of coefficients and of phases.
+    assert!(matches!(marks[..], [200..=400, 10..=100, 2, 3..=20]), "{marks:?}");
 }

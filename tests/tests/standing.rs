@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use sheaf_runtime::pki::Enrolling;
 use sheaf_tests::chaos::{Network, Proxy};
 use sheaf_tests::{Cluster, Setup, write_parts};
 
@@ -127,6 +128,55 @@ fn what_a_job_says_to_do_next_works() {
     let words: Vec<&str> = ["models", "show"].into_iter().chain(next.split(' ')).collect();
     assert!(cluster.run(&words).succeeded().stdout.contains("logistic_regression"), "{said}");
     cluster.finish();
+}
+
+#[test]
+fn a_log_has_a_line_for_each_tree() {
+    let mut cluster = start(Setup::workers(1));
+    cluster.write("job.yaml", &JOB.replace("logistic_regression", "gradient_boosting, objective: binary, trees: 3"));
+    let job = cluster.submit("job.yaml", &[]);
+    cluster.wait_model(&job);
+    let log = |more: &[&str]| cluster.run(&[&["jobs", "logs", job.id.as_str()], more].concat()).succeeded().stdout;
+    let (usual, all) = (log(&[]), log(&["--level", "trace"]));
+    assert!(usual.matches("debug train").count() == 3 && usual.contains("tree 3 done: loss 0."), "{usual}");
+    assert!(!usual.contains("trace train") && all.matches("trace train").count() > 3, "{all}");
+    let top = cluster.run(&["top", "--once", "-o", "json"]).succeeded().json()["log"].to_string();
+    assert!(top.contains("tree 3 done") && !top.contains("trace"), "{top}");
+    cluster.finish();
+}
+
+#[test]
+fn a_job_whose_order_is_gone_hides_no_other() {
+    let mut cluster = start(Setup::workers(0));
+    cluster.announce(&["the order of a job cannot be read", "not found"]);
+    cluster.write("job.yaml", JOB);
+    cluster.run(&["submit", "job.yaml"]).succeeded();
+    cluster.kill_coordinator();
+    std::fs::remove_dir_all(cluster.folder().join("store/objects")).unwrap();
+    cluster.start_coordinator();
+    cluster.write("job.yaml", &JOB.replace("shown", "later"));
+    cluster.run(&["submit", "job.yaml"]).succeeded();
+    let jobs = cluster.list();
+    for name in ["(order missing in the store)", "later"] {
+        assert!(jobs.iter().any(|job| job["name"] == name), "{jobs:?}");
+    }
+    cluster.finish();
+}
+
+/// docs/security.md promises thirteen days, and a certificate is up to one day old.
+#[test]
+fn certificates_outlive_a_coordinator_that_is_away() {
+    assert_eq!(Enrolling::at("pki").life, Duration::from_secs(14 * 86_400));
+}
+
+/// A wrong flag ends with 2 and a used token with 4, however often they are tried.
+#[test]
+fn units_give_up_where_another_start_cannot_help() {
+    let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
+    for name in ["coordinator", "worker", "serve"] {
+        let unit = std::fs::read_to_string(units.join(format!("sheaf-{name}.service"))).unwrap();
+        assert!(unit.lines().any(|line| line == "RestartPreventExitStatus=2 4"), "{name}");
+    }
 }
 
 /// Folders of queries on the workers' disks.

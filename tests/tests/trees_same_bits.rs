@@ -70,9 +70,9 @@ fn same_for_any_number(name: &str, shard_rows: u32, text: &str) {
     let sheaf = sheaf();
     sheaf.write("job.yaml", text);
     let mut hashes = BTreeMap::new();
-    for workers in [1, 2, 3, 5] {
+    for (workers, threads) in [(1, "8"), (2, "2"), (3, "1"), (5, "1")] {
         let count = workers.to_string();
-        let more = ["--workers", &count, "--threads", if workers == 2 { "2" } else { "1" }, "--speculation", "off"];
+        let more = ["--workers", &count, "--threads", threads, "--speculation", "off"];
         let outcome = sheaf.run_job("job.yaml", &count, &more);
         if shard_rows == 64 {
             let shards = contributed(&outcome.json());

@@ -132,7 +132,7 @@ pub struct WorkerArgs {
     /// Memory of the process, such as 512MiB; shards that do not fit are spilled to disk
     #[arg(long, default_value = "1GiB", value_parser = parse_size, value_name = "SIZE")]
     pub memory: u64,
-    /// Folder for spilled shards [default: the system's temporary folder]
+    /// Folder for spilled shards [default: TMPDIR, else /tmp, or /var/tmp where /tmp is in memory]
     #[arg(long, value_name = "DIR")]
     pub spill: Option<PathBuf>,
     /// What people call it [default: the machine's name]

@@ -148,8 +148,8 @@ pub struct LogsArgs {
     /// Goes on until the job ends
     #[arg(short, long)]
     pub follow: bool,
-    /// Only lines of this level or above
-    #[arg(long, default_value = "debug", value_parser = ["debug", "info", "warn", "error"])]
+    /// Only lines of this level or above; debug: each tree or epoch, trace: each step within them
+    #[arg(long, default_value = "debug", value_parser = ["trace", "debug", "info", "warn", "error"])]
     pub level: String,
     /// Only the newest lines of what there is; 0: all
     #[arg(long, default_value_t = 0, value_name = "N")]

@@ -24,7 +24,7 @@ use crate::watch::{follow, interrupted, is_transient, reconnect};
 const REMEMBERED: usize = 20_000;
 
 /// Levels of log lines, least first.
-const LEVELS: [&str; 4] = ["debug", "info", "warn", "error"];
+const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 
 /// Lists jobs.
 pub async fn list(args: JobsListArgs) -> Result<Exit, Failure> {
@@ -100,7 +100,8 @@ async fn print_lines(args: &LogsArgs) -> Result<Exit, Failure> {
     let job = get(&mut client, &args.job).await?.job;
     let mut printer = Printer::new(args);
     loop {
-        let request = v1::GetJobLogRequest { job: job.clone(), follow: args.follow, tail: printer.tail() };
+        let request =
+            v1::GetJobLogRequest { job: job.clone(), follow: args.follow, tail: printer.tail(), trace: args.level == "trace" };
         let lost = match attend(&mut client, request, &mut printer).await {
             Ok(true) => return Ok(Exit::Done),
             Ok(false) => "it ended the stream of lines".to_owned(),

@@ -191,7 +191,7 @@ pub async fn take(client: &mut Client, address: &str, selected: Option<&str>) ->
 }
 
 async fn lines(client: &mut Client, job: &str) -> Result<Vec<LogRow>, tonic::Status> {
-    let request = v1::GetJobLogRequest { job: job.to_owned(), follow: false, tail: LINES };
+    let request = v1::GetJobLogRequest { job: job.to_owned(), follow: false, tail: LINES, trace: false };
     let mut stream = client.get_job_log(request).await?.into_inner();
     let mut rows = Vec::new();
     while let Some(response) = stream.message().await? {

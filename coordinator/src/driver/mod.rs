@@ -13,6 +13,7 @@ mod folds;
 mod held_out;
 mod journal;
 mod lane;
+mod leaks;
 mod limits;
 mod measuring;
 mod monitor;

@@ -30,7 +30,9 @@ use sheaf_records::registry::{Export, Record};
 use super::folds::{self, Folds};
 use super::measuring::{Rows, Subject};
 use super::scrutiny::{self, Scrutiny};
-use super::{Driver, Finish, account, checks, decide, explain, limits, phases, predict, profile, promote, split, stages, tune};
+use super::{
+    Driver, Finish, account, checks, decide, explain, leaks, limits, phases, predict, profile, promote, split, stages, tune,
+};
 use crate::crash;
 use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
@@ -47,6 +49,9 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     let (written, job) = (job, &split::settle(driver, job, &planned, &dataset).await?);
     report.profile = profile::columns(driver, job, &planned, &dataset).await?;
     profile::tell_gaps(driver, job, &report.profile);
+    if let Some(warning) = leaks::entity(job, &report.profile.columns) {
+        driver.warn(warning);
+    }
     let earlier = earlier(driver).await?;
     let mut pipeline = fit(driver, "fit features", job, (&planned, &dataset), earlier.as_ref()).await?;
     let rows = &Rows::new(job, job.train.as_ref().map_or(Task::Regression, task_of), &planned, &dataset)?;
@@ -86,6 +91,9 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     // What finds anomalies is measured only where there is a target all the same.
     if artifact.pipeline.target.is_some() || artifact.model.task() == Task::Cluster {
         evaluate(driver, job, rows, &View::features(job, &artifact.pipeline), &artifact, &mut report).await?;
+    }
+    if let Some(warning) = leaks::too_good(job, &artifact, report.metrics.as_ref(), report.folds.as_ref()) {
+        driver.warn(warning);
     }
     let broken = limits::judge(job, &mut report);
     let written = &Job { split: written.split.clone(), ..job.clone() };

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 use crate::board::names_question;
 use crate::context::{Context, Spec, now, stopping};
 use crate::event_loop::Input;
-use crate::feed::Feed;
+use crate::feed::{Feed, TRACE};
 use crate::joblog;
 
 pub(crate) use self::submit::{Gates, Ticket, submit};
@@ -114,7 +114,7 @@ impl JobService for Jobs {
         }
         let (lines, stream) = mpsc::channel(64);
         let follow = request.follow.then(|| self.context.closing.clone());
-        tokio::spawn(forward_lines(feed, lines, follow, request.tail as usize));
+        tokio::spawn(forward_lines(feed, lines, follow, request.tail as usize, request.trace));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
@@ -231,6 +231,7 @@ async fn forward_lines(
     lines: mpsc::Sender<Result<v1::GetJobLogResponse, Status>>,
     follow: Option<CancellationToken>,
     tail: usize,
+    trace: bool,
 ) {
     let mut changes = feed.changes();
     let (mut cursor, mut first) = (0, true);
@@ -238,6 +239,7 @@ async fn forward_lines(
         changes.borrow_and_update();
         let (mut found, next, ended) = feed.lines_since(cursor);
         cursor = next;
+        found.retain(|line| trace || line.level != TRACE);
         if first && tail > 0 {
             found.drain(..found.len().saturating_sub(tail));
         }

@@ -15,7 +15,7 @@ use serde_json::Value;
 pub struct Line {
     /// Leader's clock.
     pub time_ms: u64,
-    /// `debug`, `info`, `warn` or `error`.
+    /// `trace`, `debug`, `info`, `warn` or `error`.
     pub level: String,
     /// Phase of the job.
     pub phase: String,

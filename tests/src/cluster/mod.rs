@@ -328,7 +328,7 @@ impl Cluster {
 
     /// Follows the log of a job.
     pub fn follow(&self, id: &str) -> Job {
-        Job::follow(id, self.command(&["jobs", "logs", id, "--follow", "-o", "json"]))
+        Job::follow(id, self.command(&["jobs", "logs", id, "--follow", "--level", "trace", "-o", "json"]))
     }
 
     /// What `sheaf jobs show` says of a job.

@@ -182,7 +182,8 @@ impl Watched {
 
     /// When steps of training were done, also those that were done again.
     fn steps(&self) -> Vec<u64> {
-        let lines = self.job.lines().into_iter().filter(|line| line.phase == "train" && line.text.starts_with("step "));
+        let lines =
+            self.job.lines().into_iter().filter(|line| line.phase == "train" && matches!(line.level.as_str(), "trace" | "debug"));
         lines.map(|line| line.time_ms).collect()
     }
 
