@@ -281,6 +281,8 @@ class GradientBoostingClassifier(Classifier):
     class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (unsaid: none)
     early_stopping: stop when the validation loss has not fallen for so many trees (of multiclass: for each
         class); the best stay (unsaid: false)
+    give_up_above: stop when the validation loss, at its pace, will not fall to this; searches set it to that of
+        their best trial (unsaid: none)
     boosting: each tree corrects all before it, or (dart) some are dropped while it is grown (unsaid: gbdt)
     drop_rate: dart: share of trees that are dropped (unsaid: 0.1)
     max_drop: dart: most trees that are dropped at once (unsaid: 50)
@@ -324,6 +326,7 @@ class GradientBoostingClassifier(Classifier):
         interactions: list[Any] | None = None,
         class_weight: Any = None,
         early_stopping: Any = None,
+        give_up_above: float | None = None,
         boosting: str | None = None,
         drop_rate: float | None = None,
         max_drop: int | None = None,
@@ -360,6 +363,7 @@ class GradientBoostingClassifier(Classifier):
         self.interactions = interactions
         self.class_weight = class_weight
         self.early_stopping = early_stopping
+        self.give_up_above = give_up_above
         self.boosting = boosting
         self.drop_rate = drop_rate
         self.max_drop = max_drop
@@ -404,6 +408,8 @@ class GradientBoostingRegressor(Regressor):
     class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (unsaid: none)
     early_stopping: stop when the validation loss has not fallen for so many trees (of multiclass: for each
         class); the best stay (unsaid: false)
+    give_up_above: stop when the validation loss, at its pace, will not fall to this; searches set it to that of
+        their best trial (unsaid: none)
     boosting: each tree corrects all before it, or (dart) some are dropped while it is grown (unsaid: gbdt)
     drop_rate: dart: share of trees that are dropped (unsaid: 0.1)
     max_drop: dart: most trees that are dropped at once (unsaid: 50)
@@ -447,6 +453,7 @@ class GradientBoostingRegressor(Regressor):
         interactions: list[Any] | None = None,
         class_weight: Any = None,
         early_stopping: Any = None,
+        give_up_above: float | None = None,
         boosting: str | None = None,
         drop_rate: float | None = None,
         max_drop: int | None = None,
@@ -483,6 +490,7 @@ class GradientBoostingRegressor(Regressor):
         self.interactions = interactions
         self.class_weight = class_weight
         self.early_stopping = early_stopping
+        self.give_up_above = give_up_above
         self.boosting = boosting
         self.drop_rate = drop_rate
         self.max_drop = max_drop

@@ -181,12 +181,7 @@ pub fn from_params(params: &BTreeMap<String, Value>, schema: &Schema, level: Lev
 /// The validation loss at which a metric has this value, where the one follows from the other and falls steadily.
 pub fn loss_at(algorithm: &str, params: &BTreeMap<String, Value>, metric: &str, value: f64) -> Option<f64> {
     let is_steady = algorithm == ENTRY.name && params.get("boosting").is_none_or(|kind| kind == "gbdt");
-    match (objective(&Params::new(params, PARAMS).ok().filter(|_| is_steady)?, 0).ok()?, metric) {
-        (Objective::Binary(_) | Objective::Multiclass(_), "log_loss") | (Objective::Absolute(_), "mae") => Some(value),
-        (Objective::SquaredError(_), "mse") => Some(0.5 * value),
-        (Objective::SquaredError(_), "rmse") => Some(0.5 * value * value),
-        _ => None,
-    }
+    crate::metrics::as_loss(metric, value, objective(&Params::new(params, PARAMS).ok().filter(|_| is_steady)?, 0).ok()?)
 }
 
 /// Columns of many sparse slots are not trees' to read yet.

@@ -33,6 +33,17 @@ pub use table::{LATER, Metric, all, canonical_name, instead, known, negated, of,
 
 use crate::statistics::profile::ColumnProfile;
 use crate::task::Task;
+use crate::trees::objective::Objective;
+
+/// The mean loss of an objective at which a metric has this value, where the one follows from the other.
+pub fn as_loss(metric: &str, value: f64, objective: Objective) -> Option<f64> {
+    match (objective, metric) {
+        (Objective::Binary(_) | Objective::Multiclass(_), "log_loss") | (Objective::Absolute(_), "mae") => Some(value),
+        (Objective::SquaredError(_), "mse") => Some(0.5 * value),
+        (Objective::SquaredError(_), "rmse") => Some(0.5 * value * value),
+        _ => None,
+    }
+}
 
 /// Metrics that come near 1 only where a model is nearly always right, however rare a class is.
 pub fn telling(task: Task) -> &'static [&'static str] {
