@@ -166,9 +166,9 @@ impl PinnedObject {
     fn error(&self, source: object_store::Error) -> DataError {
         match source {
             object_store::Error::Precondition { .. } => self.changed(),
-            object_store::Error::NotFound { .. } => DataError::InputChanged {
-                file: format!("{} (it is not there any more, or not on this machine)", self.file.location),
-            },
+            object_store::Error::NotFound { .. } => {
+                DataError::InputChanged { file: format!("{} is not there any more, or not on this machine", self.file.location) }
+            }
             other => DataError::store("read", &self.file.location, other),
         }
     }

@@ -20,8 +20,8 @@ use futures::Stream;
 use tokio::sync::RwLock;
 use tonic::{Request, Response};
 
-use super::ELSEWHERE;
 use super::scheduler::Server;
+use super::{ELSEWHERE, failure};
 
 /// For how long a worker is set aside.
 const ASIDE: Duration = Duration::from_secs(60);
@@ -61,19 +61,26 @@ pub(super) type Members = Arc<RwLock<BTreeMap<String, Seat>>>;
 pub(super) struct Gate {
     pub(super) server: Server,
     pub(super) members: Members,
-    pub(super) aside: Aside,
+    pub(super) aside: Arc<Aside>,
 }
 
-/// Workers that could not read what others may be able to, and since when.
+/// Workers that could not read what others may be able to: since when, and why.
 #[derive(Default)]
-pub(super) struct Aside(Mutex<BTreeMap<String, Instant>>);
+pub(super) struct Aside(Mutex<BTreeMap<String, (Instant, String)>>);
 
 impl Aside {
+    /// Why workers get no tasks just now, by their numbers.
+    pub(super) fn reasons(&self) -> BTreeMap<u64, String> {
+        let aside = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let still = aside.iter().filter(|(_, (since, _))| since.elapsed() < ASIDE);
+        still.filter_map(|(name, (_, why))| Some((Member::worker(name)?, why.clone()))).collect()
+    }
+
     /// Takes in how tasks ended, and says whether their worker gets others. One that could not read a file gets none for a while,
     /// as long as somebody else is there; if nobody is, that was the end of the query.
     fn judge(&self, name: &str, members: &BTreeMap<String, Seat>, ended: &mut [TaskStatus]) -> bool {
         let mut aside = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        aside.retain(|_, since| since.elapsed() < ASIDE);
+        aside.retain(|_, (since, _)| since.elapsed() < ASIDE);
         let others = members.iter().any(|(other, seat)| other != name && !seat.leaving && !aside.contains_key(other));
         for status in ended {
             let Some(Status::Failed(failed)) = &mut status.status else { continue };
@@ -83,7 +90,7 @@ impl Aside {
             failed.count_to_failures = false;
             if others {
                 tracing::warn!(worker = name, error = failed.error, "a worker is set aside: others get its tasks of queries");
-                aside.insert(name.to_owned(), Instant::now());
+                aside.insert(name.to_owned(), (Instant::now(), failure(&failed.error).to_string()));
             } else {
                 failed.retryable = false;
                 failed.failed_reason = Some(FailedReason::ExecutionError(ExecutionError {}));

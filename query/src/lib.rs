@@ -113,12 +113,13 @@ impl Queries {
 
 /// How an error of a task begins that may be its worker's fault alone: another worker may be able to read the file.
 const ELSEWHERE: &str = "on this worker: ";
+/// How [`DataError::InputChanged`] begins.
+const CHANGED: &str = "input changed: ";
 
 /// An error that the engine hands on as text, sorted again by what can be done about it.
 fn failure(text: &str) -> DataError {
     /// As it is said, and as it is written down where an error is shared by several streams.
     const EXHAUSTED: [&str; 2] = ["Resources exhausted", "ResourcesExhausted("];
-    const CHANGED: &str = "input changed: ";
     let text = text.trim();
     if let Some((_, file)) = text.split_once(CHANGED) {
         let file = file.lines().next().unwrap_or(file).trim_end_matches(['"', ')', '}']);

@@ -66,6 +66,7 @@ pub enum Signal {
 pub struct Scheduler {
     pub(super) server: Server,
     members: Members,
+    aside: Arc<Aside>,
     signals: broadcast::Sender<Signal>,
     /// Counts changes of the members.
     changes: watch::Sender<u64>,
@@ -110,6 +111,7 @@ impl Scheduler {
         Ok(Self {
             server,
             members: Arc::new(RwLock::new(BTreeMap::new())),
+            aside: Arc::default(),
             signals,
             changes: watch::Sender::new(0),
             losses: broadcast::channel(SIGNALS).0,
@@ -119,11 +121,16 @@ impl Scheduler {
 
     /// What the coordinator serves to workers.
     pub fn routes(&self) -> Routes {
-        let gate = Gate { server: self.server.clone(), members: Arc::clone(&self.members), aside: Aside::default() };
+        let gate = Gate { server: self.server.clone(), members: Arc::clone(&self.members), aside: Arc::clone(&self.aside) };
         let service = SchedulerGrpcServer::new(gate)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         Routes::new(service)
+    }
+
+    /// Workers that get no tasks for a while since they could not read a file: the error of each, by its number.
+    pub fn set_aside(&self) -> BTreeMap<u64, String> {
+        self.aside.reasons()
     }
 
     /// Signals from now on.

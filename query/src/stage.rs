@@ -23,10 +23,10 @@ use sheaf_dataflow::physical::{QuerySettings, quick};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::ELSEWHERE;
 use super::depot::Depot;
 use super::neighbours::Neighbours;
 use super::polite::polite;
+use super::{CHANGED, ELSEWHERE};
 
 /// Pause before a task is given back because rows of another worker could not be read: whoever watches the workers
 /// needs some time to see that one is gone.
@@ -205,7 +205,8 @@ fn is_own(error: &DataFusionError) -> bool {
             _ => false,
         };
     std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |e| e.source()).any(own)
-        || error.to_string().contains("outside the allowed folders")
+        // The reader of Parquet footers hands errors on as text.
+        || ["outside the allowed folders", CHANGED].iter().any(|known| error.to_string().contains(known))
 }
 
 /// Whether the same task may work later.

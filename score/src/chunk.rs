@@ -159,7 +159,7 @@ fn pieces(shard: &PreparedShard, most: usize) -> impl Iterator<Item = PreparedSh
 }
 
 fn disk(path: &Path, error: impl std::fmt::Display) -> Fault {
-    Fault { retry: true, ..Fault::internal(format!("write {}: {error}", path.display())) }
+    Fault { retry: true, own: true, ..Fault::internal(format!("write {}: {error}", path.display())) }
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
+use std::sync::Arc;
 
+use sheaf_tests::chaos::SmallDisk;
 use sheaf_tests::cluster::Launch;
 use sheaf_tests::{Cluster, Setup, write_parts};
 
@@ -88,5 +90,25 @@ fn what_nobody_may_read_ends_the_job_with_the_reason() {
     let asked = cluster.run(&["sql", "SELECT sum(amount) FROM rows", "--table", "rows=data"]);
     assert!(asked.code == 1 && asked.stderr.contains("outside the allowed folders"), "{}", asked.stderr);
     assert!(!asked.stderr.contains("DataFusionError"), "{}", asked.stderr);
+    cluster.finish();
+}
+
+#[test]
+fn a_worker_without_the_mounted_folder_fails_nobody_and_is_named() {
+    let mut cluster = cluster(1, 0);
+    cluster.announce(&["not on this machine"]);
+    let job = cluster.submit("job.yaml", &[]);
+    let alone = cluster.wait_model(&job);
+    let empty = Arc::new(SmallDisk::new(&cluster.folder().join("data"), 1 << 20));
+    cluster.start_worker_with(2, Launch { disk: Some(empty), ..Launch::default() });
+    cluster.wait_joined(2);
+    let question = ["sql", "SELECT count(amount) > 0 AS any FROM rows", "--table", "rows=data", "-o", "csv"];
+    let status = cluster.until("a task at the worker without the folder", |cluster| {
+        assert_eq!(cluster.run(&question).succeeded().stdout, "any\ntrue\n");
+        Some(cluster.run(&["cluster", "status"]).succeeded().stdout).filter(|status| status.contains("set aside for queries"))
+    });
+    assert!(status.contains("not on this machine"), "{status}");
+    let job = cluster.submit("job.yaml", &[]);
+    assert_eq!(cluster.wait_model(&job), alone);
     cluster.finish();
 }

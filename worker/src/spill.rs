@@ -83,7 +83,7 @@ pub fn write(path: &Path, shard: u32, parts: &[Values]) -> Result<Vec<Spilled>, 
     let failed = |e: std::io::Error| {
         let folder = path.parent().unwrap_or(path).display();
         let help = "make room there, or give the worker another --spill folder or more --memory";
-        retry(format!("spill {bytes} bytes of shard {shard} to {folder}: {e}; {help}"))
+        Fault { own: true, ..retry(format!("spill {bytes} bytes of shard {shard} to {folder}: {e}; {help}")) }
     };
     let file = File::create_new(path).map_err(failed)?;
     // From here on the file goes with its last owner.

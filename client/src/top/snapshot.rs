@@ -120,6 +120,8 @@ pub struct WorkerRow {
     pub rows_per_second: f64,
     /// Since it joined.
     pub spent: Shares,
+    /// Why it was last set aside, if it was.
+    pub trouble: String,
 }
 
 /// Where a worker's time went, ns.
@@ -247,6 +249,7 @@ fn worker_row(worker: v1::WorkerSummary) -> WorkerRow {
         spilled_bytes: worker.spilled_bytes,
         owed_shards: worker.owed_shards,
         query_tasks: worker.query_tasks,
+        trouble: worker.trouble,
         rows_per_second: worker.rows_per_second,
         spent: Shares {
             read_ns: worker.read_ns,

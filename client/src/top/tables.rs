@@ -228,6 +228,7 @@ pub fn worker_line(worker: &WorkerRow, screen: &Screen, width: usize) -> Line<'s
 fn state(worker: &WorkerRow) -> &str {
     match worker.state.as_str() {
         "ready" if worker.owed_shards > 0 || worker.query_tasks > 0 => "busy",
+        "ready" if !worker.trouble.is_empty() => "set aside",
         "ready" | "" => "idle",
         other => other,
     }

@@ -29,6 +29,7 @@ fn snapshot() -> Snapshot {
         query_tasks: 0,
         rows_per_second: 1_234_567.0,
         spent: Shares { read_ns: 100, compute_ns, merge_ns: 50, wait_ns: 150 },
+        trouble: String::new(),
     };
     Snapshot {
         address: "127.0.0.1:7433".into(),
@@ -192,4 +193,12 @@ fn a_question_shows_what_runs_of_it_and_can_be_cancelled() {
     press(&mut screen, &snapshot, KeyCode::Down);
     press(&mut screen, &snapshot, KeyCode::Char('c'));
     assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(Order::Cancel("Q1".into())));
+}
+
+#[test]
+fn a_worker_that_was_set_aside_is_not_called_idle() {
+    let mut snapshot = snapshot();
+    snapshot.workers[0].trouble = "worker 1 is set aside: no room".into();
+    let text = drawn(80, 24, &snapshot, &Screen::default());
+    assert!(text.contains("node-1       set aside") && !text.contains("idle"), "{text}");
 }

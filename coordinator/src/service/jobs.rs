@@ -157,8 +157,12 @@ impl JobService for Jobs {
 
     async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Result<Response<v1::GetClusterResponse>, Status> {
         let (mut workers, tasks) = (workers(&self.context).await?, self.context.board.tasks());
+        let aside = self.context.queries.scheduler().set_aside();
         for worker in &mut workers {
             worker.query_tasks = tasks.get(&worker.worker).copied().unwrap_or_default();
+            if let Some(why) = aside.get(&worker.worker) {
+                worker.trouble = format!("worker {} is set aside for queries: {why}", worker.worker);
+            }
         }
         let count = |jobs: &crate::machine::Jobs| {
             let of = |state: JobState| jobs.0.jobs.values().filter(|job| job.state == state).count() as u64;

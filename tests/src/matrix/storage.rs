@@ -37,13 +37,12 @@ pub fn spill_without_room(case: &Case) -> Figures {
     let files: Vec<String> = disk.files().into_iter().filter(|name| !name.ends_with("/filler")).collect();
     let partial: Vec<&String> = files.iter().filter(|name| name.ends_with(".tmp")).collect();
     assert!(partial.is_empty(), "partial files are left: {partial:?}");
-    let retried = of_kind(&cluster.log(), &job.id, "retried").len();
+    let [aside, retried] = ["set aside", "retried"].map(|what| of_kind(&cluster.log(), &job.id, what).len());
+    // It gives back the rest of the order that failed.
+    assert!(aside == 1 && retried <= 1, "a worker without room was set aside {aside} times, and asked again {retried} times");
     let own = contributed(&shown["result"]).get(&number).copied().unwrap_or(0);
     cluster.finish();
-    vec![
-        format!("worker 2 said: {full}"),
-        format!("{retried} tries again; worker 2 still did {own} shards of training; no partial file"),
-    ]
+    vec![format!("worker 2 said: {full}"), format!("it was set aside, having done {own} shards of training; no partial file")]
 }
 
 /// Bytes of each text in the poisoned row group.
