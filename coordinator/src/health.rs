@@ -4,8 +4,10 @@
 use sheaf_proto::v1::job_service_server::JobServiceServer;
 use sheaf_proto::v1::node_service_server::NodeServiceServer;
 use sheaf_proto::v1::query_service_server::QueryServiceServer;
+use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
 use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
 use sheaf_runtime::admin::Readiness;
+use tonic::server::NamedService as _;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::{Health as HealthService, HealthServer};
 use tonic_health::server::{HealthReporter, health_reporter};
@@ -13,6 +15,7 @@ use tonic_health::server::{HealthReporter, health_reporter};
 use crate::service::jobs::Jobs;
 use crate::service::nodes::Nodes;
 use crate::service::queries::Queries;
+use crate::service::triggers::TriggerDesk;
 use crate::service::workers::Workers;
 
 /// The state, cheap to clone. It starts as not serving.
@@ -49,20 +52,16 @@ impl Health {
     }
 
     async fn set(&self, status: ServingStatus) {
-        self.reporter.set_service_status("", status).await;
-        match status {
-            ServingStatus::Serving => {
-                self.reporter.set_serving::<JobServiceServer<Jobs>>().await;
-                self.reporter.set_serving::<WorkerServiceServer<Workers>>().await;
-                self.reporter.set_serving::<QueryServiceServer<Queries>>().await;
-                self.reporter.set_serving::<NodeServiceServer<Nodes>>().await;
-            }
-            _ => {
-                self.reporter.set_not_serving::<JobServiceServer<Jobs>>().await;
-                self.reporter.set_not_serving::<WorkerServiceServer<Workers>>().await;
-                self.reporter.set_not_serving::<QueryServiceServer<Queries>>().await;
-                self.reporter.set_not_serving::<NodeServiceServer<Nodes>>().await;
-            }
+        let services = [
+            "",
+            JobServiceServer::<Jobs>::NAME,
+            WorkerServiceServer::<Workers>::NAME,
+            QueryServiceServer::<Queries>::NAME,
+            TriggerServiceServer::<TriggerDesk>::NAME,
+            NodeServiceServer::<Nodes>::NAME,
+        ];
+        for service in services {
+            self.reporter.set_service_status(service, status).await;
         }
     }
 }

@@ -146,7 +146,8 @@ fn serving(address: &str) {
             let channel = connect(&Target { address: address.to_owned(), trust }).await.unwrap();
             HealthClient::new(channel).check(HealthCheckRequest { service: service.to_owned() }).await
         };
-        for service in ["", "sheaf.v1.JobService", "sheaf.v1.WorkerService", "sheaf.v1.QueryService", "sheaf.v1.NodeService"] {
+        let services = ["Job", "Worker", "Query", "Trigger", "Node"].map(|name| format!("sheaf.v1.{name}Service"));
+        for service in services.iter().map(String::as_str).chain([""]) {
             let answer = check(SECRET, service).await.unwrap().into_inner();
             assert_eq!(answer.status, ServingStatus::Serving as i32, "{service}");
         }

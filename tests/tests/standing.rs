@@ -145,6 +145,23 @@ fn a_log_has_a_line_for_each_tree() {
     cluster.finish();
 }
 
+/// The log takes entries of 256 KiB, and a status of gRPC has three bytes for each that is not ASCII.
+#[test]
+fn an_error_that_quotes_a_huge_cell_arrives() {
+    let mut cluster = start(Setup::workers(1));
+    cluster.announce(&["ж"]);
+    cluster.write("data/long.csv", &format!("id,doc,label\n1,{},0\n2,7,1\n", "ж".repeat(300_000)));
+    let asked = cluster.run(&["sql", "SELECT CAST(doc AS DOUBLE) AS x FROM t", "--table", "t=data/long.csv"]);
+    assert!(asked.code == 1 && asked.stderr.contains("жжж") && asked.stderr.len() < 20_000, "{:.300}", asked.stderr);
+    let job = JOB.replace("data/parts/", "data/long.csv").replace(" WHERE amount < 300", "");
+    cluster.write("job.yaml", &job.replace("amount", "CAST(doc AS DOUBLE) AS x"));
+    let job = cluster.submit("job.yaml", &[]);
+    let shown = cluster.wait_end(&job);
+    let error = shown["error"].as_str().unwrap();
+    assert!(shown["state"] == "failed" && error.contains("жжж") && error.len() < 20_000, "{error:.300}");
+    cluster.finish();
+}
+
 #[test]
 fn a_job_whose_order_is_gone_hides_no_other() {
     let mut cluster = start(Setup::workers(0));

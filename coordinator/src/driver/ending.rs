@@ -7,7 +7,7 @@ use sheaf_cluster::durable::{Entry, FailKind, JobRecord, JobState, Outcome};
 use sheaf_cluster::id::JobId;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::documents::join;
-use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::fault::{Fault, Kind, short};
 use sheaf_records::needs::{NEEDS, RUNNING};
 use sheaf_records::retry;
 use tracing::{error, info, warn};
@@ -109,6 +109,7 @@ async fn settle(context: &Context, result: Result<Finish, Stop>) -> Result<(Outc
             Ok((Outcome::Succeeded { result: document }, ended))
         }
         Ok(Finish { result, broken: Some(message) }) => {
+            let message = short(message);
             let document = context.documents.put(&result).await?;
             ended.state = "failed".into();
             ended.kind = v1::FailKind::Limit.into();
