@@ -150,6 +150,14 @@ mod tests {
 
     const PREFIX: &str = "sheaf-test-";
 
+    /// tmpfiles.d(5): a cleaner passes by a directory on which it cannot take a lock.
+    #[test]
+    fn the_folder_itself_is_locked() {
+        let parent = tempfile::tempdir().unwrap();
+        let scratch = made(parent.path());
+        assert!(File::open(scratch.path()).unwrap().try_lock().is_err());
+    }
+
     /// A scratch folder with something in it.
     fn made(parent: &Path) -> Scratch {
         let scratch = Scratch::new(Some(parent), PREFIX).unwrap();

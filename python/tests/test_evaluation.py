@@ -203,6 +203,28 @@ class Groups(Case):
         self.assertLess(worse.exception.run.result.baselines.production.differences.auc.interval[1], 0)
         self.assertEqual(gated.run(quiet=True).result.model.version, 1)
 
+    def test_slices_and_fairness_are_held_to_another_model_with_a_margin(self):
+        first = run(evaluate={"slices": "region", "fairness": "sex"}, publish={"model": "held", "alias": "production"})
+        limits = {
+            "test.auc[region]": {"not_below": {"model": "held@1", "by": 0.01}},
+            "test.equalized_odds[sex]": {"not_above": {"model": "held@1", "by": 0.02}},
+        }
+        again = run(evaluate={"slices": "region", "fairness": "sex", "limits": limits})
+        told = {limit["name"]: limit for limit in again.result.limits}
+        north, odds = told["test.auc[region=north]"], told["test.equalized_odds[sex]"]
+        self.assertAlmostEqual(north["min"], north["value"] - 0.01)
+        self.assertAlmostEqual(odds["max"], first.result.fairness.test["sex"]["equalized_odds"] + 0.02)
+        with self.assertRaisesRegex(sheaf.Broken, r"test.auc\[region=north\].*by held@1"):
+            run(features=[{"drop": "debt"}], evaluate={"slices": "region", "fairness": "sex", "limits": limits})
+
+    def test_small_slices_are_not_held_to_a_limit(self):
+        slices = run(evaluate={"slices": "region"}).slices.to_pandas()
+        most = int(slices["rows"].max())
+        found = run(evaluate={"limits": {"test.auc[region]": {"min": 0.5, "min_rows": most}}})
+        largest = slices[slices["rows"] == most]["value"]
+        self.assertLess(len(largest), len(slices))
+        self.assertEqual([limit["name"] for limit in found.result.limits], [f"test.auc[region={name}]" for name in largest])
+
 
 class Certainty(Case):
     def bootstrap(self, statistic, *columns):

@@ -6,9 +6,9 @@ import numpy as np
 from scipy import stats
 from sklearn import preprocessing as pre
 from sklearn.feature_extraction.text import CountVectorizer, HashingVectorizer, TfidfVectorizer
-from sklearn.feature_selection import f_classif
+from sklearn.feature_selection import SelectFdr, SelectFpr, SelectFwe, f_classif
 from sklearn.linear_model import ElasticNet, LogisticRegression, Ridge
-from sklearn.metrics import log_loss, root_mean_squared_error
+from sklearn.metrics import log_loss, mutual_info_score, root_mean_squared_error
 from sklearn.model_selection import GridSearchCV
 from sklearn.multiclass import OneVsRestClassifier
 from sklearn.pipeline import Pipeline, make_pipeline
@@ -67,3 +67,18 @@ aic = 6 - 2 * stats.norm.logpdf(rest, scale=rest.std()).sum()
 show("generalized_linear_regression", [fit.slope, fit.stderr, fit.slope / fit.stderr, fit.pvalue, rest @ rest, aic])
 show("select", f_classif(np.c_[x, y, i % 9, i % 2], two)[1])
 show("vector_indexer", [len(values) for values in pre.OrdinalEncoder().fit(np.c_[x, i % 10 / 2, i % 11]).categories_])
+
+g, c, four = two, y % 3, np.c_[i % 9, i % 2, x, y]
+show("select of u v x y", *(kind.fit(four, g).get_support() for kind in [SelectFpr(alpha=0.1), SelectFdr(alpha=0.2), SelectFwe(alpha=0.2)]))
+show("mutual information of u v x y", [mutual_info_score(column, g) for column in four.T])
+show("corr", stats.pearsonr(x, y))
+show("spearman", stats.spearmanr(x, y))
+show("kendall", stats.kendalltau(x, y, method="asymptotic"))
+show("anova", stats.f_oneway(*(x[c == k] for k in range(3))))
+distance = stats.ks_2samp(y[g], y[~g]).statistic
+show("ks", distance, stats.kstwobign.sf(distance * np.sqrt(g.sum() * (~g).sum() / 60)))
+counts = stats.contingency.crosstab(g, c).count
+show("mutual_information", mutual_info_score(g, c), stats.chi2_contingency(counts, lambda_=0, correction=False).pvalue)
+show("chi_squared_fit", stats.chisquare(y + 9, (c + 9) * (y + 9).sum() / (c + 9).sum()))
+show("ks_normal", stats.kstest((x - 10) / 8, "norm", method="asymp"))
+show("ks_uniform", stats.kstest(y / 16, "uniform", method="asymp"))

@@ -148,6 +148,8 @@ fn new_rows_get_the_history_that_pandas_gives_them() {
     sheaf.write("job.yaml", &format!("{job}checks: [{{no_look_ahead: 0}}]\n"));
     let plan = sheaf.run(&["plan", "job.yaml"]).succeeded().stdout;
     assert!(plan.contains("History, as SQL") && plan.contains("OVER (PARTITION BY"), "{plan}");
+    assert!(plan.starts_with("Columns") && !plan.contains("\nSQL\n"), "{plan}");
+    assert!(sheaf.run(&["plan", "job.yaml", "--sql"]).succeeded().stdout.contains("\nSQL\n"));
     sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
     let all = "SELECT * FROM s ORDER BY as_of, customer";
     let scored = sheaf.run(&["sql", "--workers", "1", "--table", "s=scored/", "-o", "json", all]).succeeded().stdout;

@@ -351,15 +351,15 @@ fn generalized_linear_regression() {
 fn columns_are_selected_by_information_share_and_p() {
     let table = sixty("u,v,label", |id, x, _| format!("{},{},{}", id % 9, id % 2, x + id % 9 > 14));
     let more = "columns: {key: id, target: label}\ntrain: {algorithm: logistic_regression}\n";
-    for (how, kept) in [("by: mutual_information, top: 2", "xy"), ("share: 0.75", "uxy"), ("fpr: 0.1", "ux")] {
+    let by_p = [("fpr: 0.1", "ux"), ("fdr: 0.2", "uxy"), ("fwe: 0.2", "x")];
+    for (how, kept) in [("by: mutual_information, top: 2", "xy"), ("share: 0.75", "uxy")].into_iter().chain(by_p) {
         let rows = features(&table, &format!("[{{select: {{columns: '*', {how}}}}}]"), more);
         let found: String = ["u", "v", "x", "y"].into_iter().filter(|name| rows[0].get(*name).is_some()).collect();
         assert_eq!(found, kept, "{how}");
     }
 }
 
-/// SciPy 1.17: pearsonr, spearmanr, kendalltau(method="asymptotic"), f_oneway, ks_2samp with kstwobign.sf, chi2_contingency(lambda_=0,
-/// correction=False), chisquare, kstest(method="asymp"); scikit-learn's mutual_info_score.
+/// SciPy 1.17 and scikit-learn 1.9: `tests/reference/make_spark_examples.py`.
 #[test]
 fn tests_in_sql_are_those_of_scipy() {
     let cases = [

@@ -244,3 +244,23 @@ fn due(leaf: &Leaf, now: i64) -> Duration {
     let at = (leaf.not_after - life / 3).min(issued + DAY);
     Duration::from_secs(at.saturating_sub(now).max(0) as u64)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_renewed_after_a_day_or_two_thirds_of_its_life() {
+        let leaf = |life: i64| Leaf {
+            name: "w".into(),
+            role: None,
+            hosts: Vec::new(),
+            not_before: -BACKDATED,
+            not_after: life,
+            serial: String::new(),
+        };
+        assert_eq!(due(&leaf(14 * DAY), 400), Duration::from_secs(86_000));
+        assert_eq!(due(&leaf(900), 0), Duration::from_secs(600));
+        assert_eq!(due(&leaf(14 * DAY), 2 * DAY), Duration::ZERO);
+    }
+}
