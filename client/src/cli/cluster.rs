@@ -139,7 +139,7 @@ pub struct WorkerArgs {
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     /// Folder or prefix of an object store that it may read and write; can be given several times [default on the coordinator's
-    /// own machine: what the coordinator allows]
+    /// own machine, without TLS: what the coordinator allows]
     #[arg(long, value_name = "LOCATION")]
     pub allow: Vec<String>,
     /// Ends after this time without a coordinator [default: tries for ever]
