@@ -223,7 +223,9 @@ class Groups(Case):
         found = run(evaluate={"limits": {"test.auc[region]": {"min": 0.5, "min_rows": most}}})
         largest = slices[slices["rows"] == most]["value"]
         self.assertLess(len(largest), len(slices))
-        self.assertEqual([limit["name"] for limit in found.result.limits], [f"test.auc[region={name}]" for name in largest])
+        self.assertEqual(
+            [limit["name"] for limit in found.result.limits], [f"test.auc[region={name}]" for name in largest]
+        )
 
 
 class Certainty(Case):
