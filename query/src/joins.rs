@@ -13,7 +13,7 @@ use datafusion::common::{DataFusionError, JoinSide, JoinType, Result};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::joins::utils::JoinFilter;
+use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode, SortMergeJoinExec};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
@@ -61,7 +61,7 @@ impl PhysicalOptimizerRule for ChooseJoins {
                 (true, false) => Transformed::no(node),
             })
         });
-        Ok(chosen?.data)
+        Ok(chosen?.data.transform_up(with_a_column)?.data)
     }
 
     fn name(&self) -> &str {
@@ -122,6 +122,28 @@ fn sorting(join: &HashJoinExec) -> Result<SortMergeJoinExec> {
     )
 }
 
+/// Gives a column to the condition of a sort-merge join that reads none, as what is left of `ON l.k = r.k AND l.x < NULL`. DataFusion 55
+/// takes such a condition for true.
+fn with_a_column(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let Some(join) = node.downcast_ref::<SortMergeJoinExec>() else { return Ok(Transformed::no(node)) };
+    let Some(filter) = join.filter().as_ref().filter(|filter| filter.column_indices().is_empty()) else {
+        return Ok(Transformed::no(node));
+    };
+    // Rows without a partner are shown to it with nulls.
+    let first = join.left().schema().project(&[0])?.field(0).clone().with_nullable(true);
+    let indices = vec![ColumnIndex { index: 0, side: JoinSide::Left }];
+    let join = SortMergeJoinExec::try_new(
+        Arc::clone(join.left()),
+        Arc::clone(join.right()),
+        join.on().to_vec(),
+        Some(JoinFilter::new(Arc::clone(filter.expression()), indices, Arc::new(Schema::new(vec![first])))),
+        join.join_type(),
+        join.sort_options().to_vec(),
+        join.null_equality(),
+    )?;
+    Ok(Transformed::yes(Arc::new(join)))
+}
+
 /// The same condition over columns of the left side, then of the right: a sort-merge join takes them so, whatever order they
 /// are said to have, and a join whose sides were swapped has them the other way.
 fn left_first(filter: &JoinFilter) -> Result<JoinFilter> {
@@ -147,7 +169,6 @@ mod tests {
     use arrow::datatypes::DataType;
     use datafusion::logical_expr::Operator;
     use datafusion::physical_expr::expressions::BinaryExpr;
-    use datafusion::physical_plan::joins::utils::ColumnIndex;
     use sheaf_dataflow::physical::MODES;
 
     use super::*;

@@ -35,3 +35,13 @@ fn joins_that_the_scheduler_would_plan_anew_keep_their_rows() {
         gate::run(&Options { program, seed: 51, first, count: 1, shapes, spread: false, reduced: 0 }).verdict().unwrap();
     }
 }
+
+/// With little memory these FULL JOINs sort, and their conditions are null whatever the rows are.
+#[test]
+fn a_condition_without_columns_holds_in_joins_that_sort() {
+    for (first, threads) in [(1696, 1), (2705, 2)] {
+        let program = PathBuf::from(env!("CARGO_BIN_EXE_sheaf-under-test"));
+        let shapes = vec![Shape { workers: 1, threads, memory: "64MiB".into() }];
+        gate::run(&Options { program, seed: 71, first, count: 1, shapes, spread: false, reduced: 0 }).verdict().unwrap();
+    }
+}
