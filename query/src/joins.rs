@@ -61,7 +61,7 @@ impl PhysicalOptimizerRule for ChooseJoins {
                 (true, false) => Transformed::no(node),
             })
         });
-        Ok(chosen?.data.transform_up(with_a_column)?.data)
+        Ok(chosen?.data.transform_up(with_fit_condition)?.data)
     }
 
     fn name(&self) -> &str {
@@ -122,21 +122,21 @@ fn sorting(join: &HashJoinExec) -> Result<SortMergeJoinExec> {
     )
 }
 
-/// Gives a column to the condition of a sort-merge join that reads none, as what is left of `ON l.k = r.k AND l.x < NULL`. DataFusion 55
-/// takes such a condition for true.
-fn with_a_column(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+/// The condition of a sort-merge join as DataFusion 55 needs it. One that reads no column, as what is left of `ON l.k = r.k AND l.x < NULL`,
+/// is taken for true, so it gets one. And its columns must allow nulls: rows without a partner are shown to it, too.
+fn with_fit_condition(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(join) = node.downcast_ref::<SortMergeJoinExec>() else { return Ok(Transformed::no(node)) };
-    let Some(filter) = join.filter().as_ref().filter(|filter| filter.column_indices().is_empty()) else {
-        return Ok(Transformed::no(node));
+    let Some(filter) = join.filter() else { return Ok(Transformed::no(node)) };
+    let (indices, columns) = match filter.column_indices() {
+        [] => (vec![ColumnIndex { index: 0, side: JoinSide::Left }], Arc::new(join.left().schema().project(&[0])?)),
+        indices => (indices.to_vec(), Arc::clone(filter.schema())),
     };
-    // Rows without a partner are shown to it with nulls.
-    let first = join.left().schema().project(&[0])?.field(0).clone().with_nullable(true);
-    let indices = vec![ColumnIndex { index: 0, side: JoinSide::Left }];
+    let fields: Vec<Field> = columns.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
     let join = SortMergeJoinExec::try_new(
         Arc::clone(join.left()),
         Arc::clone(join.right()),
         join.on().to_vec(),
-        Some(JoinFilter::new(Arc::clone(filter.expression()), indices, Arc::new(Schema::new(vec![first])))),
+        Some(JoinFilter::new(Arc::clone(filter.expression()), indices, Arc::new(Schema::new(fields)))),
         join.join_type(),
         join.sort_options().to_vec(),
         join.null_equality(),

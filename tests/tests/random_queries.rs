@@ -36,10 +36,10 @@ fn joins_that_the_scheduler_would_plan_anew_keep_their_rows() {
     }
 }
 
-/// With little memory these FULL JOINs sort, and their conditions are null whatever the rows are.
+/// With little memory these outer joins sort. Two conditions are null whatever the rows are; the third reads a column without nulls.
 #[test]
-fn a_condition_without_columns_holds_in_joins_that_sort() {
-    for (first, threads) in [(1696, 1), (2705, 2)] {
+fn conditions_hold_in_joins_that_sort() {
+    for (first, threads) in [(1696, 1), (2705, 2), (1052, 2)] {
         let program = PathBuf::from(env!("CARGO_BIN_EXE_sheaf-under-test"));
         let shapes = vec![Shape { workers: 1, threads, memory: "64MiB".into() }];
         gate::run(&Options { program, seed: 71, first, count: 1, shapes, spread: false, reduced: 0 }).verdict().unwrap();
