@@ -115,6 +115,8 @@ fn step(left: &ColumnarValue, (_, operator, kernel): &(char, Operator, Kernel), 
         })
     };
     let found = match kernel(side(left)?.as_ref(), side(right)?.as_ref()) {
+        // Signed and unsigned numbers of 64 bits meet as decimals, which the kernels give more digits.
+        Ok(found) if *found.data_type() != to => cast_strict(&found, &to)?,
         Ok(found) => one_nan(found),
         Err(ArrowError::ArithmeticOverflow(what)) => {
             let wider = if to.primitive_width().is_some_and(|width| width < 8) { "BIGINT" } else { "DOUBLE" };
