@@ -8,6 +8,7 @@ mod shielded;
 mod shifted;
 mod sliding;
 pub mod unary;
+mod viewed;
 mod whole;
 
 use std::sync::Arc;

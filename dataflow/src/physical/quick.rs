@@ -12,6 +12,7 @@ use datafusion::physical_plan::joins::CrossJoinExec;
 
 use super::shifted::shifted;
 use super::sliding::{narrowed, slid};
+use super::viewed::viewed;
 
 /// Rows that a batch behind a cross join has, at least.
 const BATCH_ROWS: usize = 8192;
@@ -26,7 +27,10 @@ pub fn quick(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         Ok(quicker.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;
     // Afterwards: filters find their windows through projections as they were planned.
-    let quicker = quicker.data.transform_up(|node| Ok(shifted(&node).map_or_else(|| Transformed::no(node), Transformed::yes)))?;
+    let quicker = quicker.data.transform_up(|node| {
+        let quicker = viewed(&node)?.or_else(|| shifted(&node));
+        Ok(quicker.map_or_else(|| Transformed::no(node), Transformed::yes))
+    })?;
     Ok(quicker.data)
 }
 
