@@ -3,6 +3,8 @@
 //! that a rewrite during the read is seen too. A local file counts as the same by inode, time of change
 //! (microseconds, as fine as the file system keeps it) and size.
 
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use object_store::path::Path;
-use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, GetRange, GetResultPayload, OBJECT_STORE_COALESCE_DEFAULT, ObjectStore, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
 
 use crate::error::DataError;
@@ -69,6 +71,17 @@ impl PinnedFile {
     }
 }
 
+/// All bytes of a range, into memory that is not cleared first.
+fn read_range(mut file: &File, range: &Range<u64>) -> io::Result<Bytes> {
+    let wanted = range.end.saturating_sub(range.start);
+    let mut bytes = Vec::with_capacity(wanted as usize);
+    file.seek(SeekFrom::Start(range.start))?;
+    match file.take(wanted).read_to_end(&mut bytes)? as u64 == wanted {
+        true => Ok(bytes.into()),
+        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
 /// An open pinned file.
 #[derive(Debug, Clone)]
 pub(crate) struct PinnedObject {
@@ -110,11 +123,41 @@ impl PinnedObject {
         .boxed()
     }
 
-    /// Bytes of several ranges; near ones are fetched together.
+    /// Bytes of several ranges; near ones of a remote file are fetched together.
     pub(crate) async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
-        let fetch = |range| self.fetch(range);
-        let found = object_store::coalesce_ranges(ranges, fetch, object_store::OBJECT_STORE_COALESCE_DEFAULT).await?;
+        let found = match self.opened().await? {
+            Some(file) => self.read_all(file, ranges.to_vec()).await?,
+            None => object_store::coalesce_ranges(ranges, |range| self.fetch(range), OBJECT_STORE_COALESCE_DEFAULT).await?,
+        };
         self.look_again().await?;
+        Ok(found)
+    }
+
+    /// The pinned file, where it is one of this machine.
+    async fn opened(&self) -> Result<Option<File>, DataError> {
+        if !self.local {
+            return Ok(None);
+        }
+        let result = self.store.get_opts(&self.path, self.conditions()).await.map_err(|e| self.error(e))?;
+        self.compare(result.meta.size, result.meta.e_tag.as_deref())?;
+        Ok(match result.payload {
+            GetResultPayload::File(file, _) => Some(file),
+            GetResultPayload::Stream(_) => None,
+        })
+    }
+
+    /// Ranges of an open file and nothing between them, at one go: to wake a thread costs as much as to read a small column.
+    async fn read_all(&self, file: File, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, DataError> {
+        if ranges.iter().any(|range| range.end > self.file.size) {
+            return Err(self.changed());
+        }
+        let read = tokio::task::spawn_blocking(move || ranges.iter().map(|range| read_range(&file, range)).collect());
+        let found: Vec<Bytes> = match read.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            Ok(found) => found,
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(self.changed()),
+            Err(error) => return Err(self.error(object_store::Error::Generic { store: "local", source: Box::new(error) })),
+        };
+        self.meter.fetch_add(found.iter().map(|bytes| bytes.len() as u64).sum(), Ordering::Relaxed);
         Ok(found)
     }
 
@@ -171,5 +214,28 @@ impl PinnedObject {
             }
             other => DataError::store("read", &self.file.location, other),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+    use crate::stores::StoreOptions;
+
+    #[tokio::test]
+    async fn ranges_of_a_local_file_are_read_exactly_and_only_of_what_is_pinned() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().canonicalize().unwrap().join("file");
+        std::fs::write(&path, b"0123456789").unwrap();
+        let stores =
+            Stores::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() }).unwrap();
+        let pinned = PinnedFile::pin(&stores, path.to_str().unwrap(), String::new()).await.unwrap().open(&stores).unwrap();
+        assert_eq!(pinned.read_ranges(&[7..10, 1..3, 2..4, 5..5]).await.unwrap(), ["789", "12", "23", ""]);
+        assert_eq!(stores.take_bytes_read(), 7);
+        assert!(matches!(pinned.read_ranges(&[0..1, 9..11]).await, Err(DataError::InputChanged { .. })));
+        std::fs::write(&path, b"0123456789 and more").unwrap();
+        assert!(matches!(pinned.read_ranges(&[0..1, 2..3]).await, Err(DataError::InputChanged { .. })));
     }
 }
