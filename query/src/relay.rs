@@ -154,15 +154,15 @@ impl Relays {
         Self { inner: Arc::new(Inner { peers, depot: depot.clone(), folder, runtime, relays: Mutex::default() }) }
     }
 
-    async fn client(&self, host: &str, port: u16) -> EngineResult<BallistaClient> {
+    async fn client(&self, host: &str, port: u16, now: Instant) -> EngineResult<BallistaClient> {
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let cell = {
             let mut relays = self.inner.relays.lock().unwrap_or_else(PoisonError::into_inner);
             // Workers come and go, under new addresses.
-            relays.retain(|_, opened| opened.used.elapsed() < UNUSED);
-            let fresh = || Opened { relay: Arc::default(), used: Instant::now() };
+            relays.retain(|_, opened| now.duration_since(opened.used) < UNUSED);
+            let fresh = || Opened { relay: Arc::default(), used: now };
             let opened = relays.entry(address.clone()).or_insert_with(fresh);
-            opened.used = Instant::now();
+            opened.used = now;
             Arc::clone(&opened.relay)
         };
         let open = || async {
@@ -220,7 +220,7 @@ impl BallistaClientPool for Relays {
         _customize: Option<Arc<BallistaConfigGrpcEndpoint>>,
     ) -> EngineResult<PooledClient> {
         // A channel connects again by itself: there is nothing to give back or throw away.
-        Ok(PooledClient::new(self.client(host, port).await?, Box::new(drop)))
+        Ok(PooledClient::new(self.client(host, port, Instant::now()).await?, Box::new(drop)))
     }
 
     async fn evict_idle(&self) {}
@@ -377,5 +377,42 @@ impl Answers for Link {
             Ok(rows) => Ok(Box::pin(rows)),
             Err(why) => Ok(self.copy(&action.body, why).await?.do_action(Request::new(action)).await?.into_inner()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use sheaf_dataflow::stores::{StoreOptions, Stores};
+
+    use super::*;
+
+    struct Gone;
+
+    #[async_trait]
+    impl Peers for Gone {
+        async fn connect(&self, address: &str) -> Result<Arc<dyn Peer>, Status> {
+            Err(Status::unavailable(address))
+        }
+    }
+
+    /// Each worker that had gone kept three files open for ever.
+    #[tokio::test]
+    async fn relays_that_nobody_asks_for_are_closed() {
+        let depot = Depot::new(Stores::new(StoreOptions::default()).unwrap(), PathBuf::new());
+        let relays = Relays::new(Arc::new(Gone), depot, Handle::current()).unwrap();
+        let sockets = || {
+            let files = std::fs::read_dir(relays.inner.folder.path()).unwrap();
+            files.filter(|file| std::os::unix::fs::FileTypeExt::is_socket(&file.as_ref().unwrap().file_type().unwrap())).count()
+        };
+        let began = Instant::now();
+        for port in 1..=6 {
+            relays.client("worker", port, began).await.unwrap();
+        }
+        relays.client("worker", 1, began + UNUSED / 2).await.unwrap();
+        assert_eq!(sockets(), 6);
+        relays.client("worker", 7, began + UNUSED).await.unwrap();
+        assert_eq!(sockets(), 2);
     }
 }
