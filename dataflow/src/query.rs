@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use futures::{Stream, TryStreamExt};
 use tokio::sync::watch;
 
-pub use self::failure::{JOB_PATH, failure};
+pub use self::failure::{CHANGED, JOB_PATH, failure};
 use crate::error::DataError;
 use sheaf_job::{Param, Table};
 

@@ -64,7 +64,7 @@ use sheaf_job::JobError;
 pub use sight::{Seen, Sight, Spread, StageState, StageView};
 
 use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::query::JOB_PATH;
+use sheaf_dataflow::query::{CHANGED, JOB_PATH};
 use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::sql;
 use sheaf_dataflow::stores::Stores;
@@ -113,8 +113,6 @@ impl Queries {
 
 /// How an error of a task begins that may be its worker's fault alone: another worker may be able to read the file.
 const ELSEWHERE: &str = "on this worker: ";
-/// How [`DataError::InputChanged`] begins.
-const CHANGED: &str = "input changed: ";
 
 /// An error that the engine hands on as text, sorted again by what can be done about it.
 fn failure(text: &str) -> DataError {

@@ -20,13 +20,14 @@ use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::prelude::SessionConfig;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::physical::{QuerySettings, quick};
+use sheaf_dataflow::query::CHANGED;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::ELSEWHERE;
 use super::depot::Depot;
 use super::neighbours::Neighbours;
 use super::polite::polite;
-use super::{CHANGED, ELSEWHERE};
 
 /// Pause before a task is given back because rows of another worker could not be read: whoever watches the workers
 /// needs some time to see that one is gone.

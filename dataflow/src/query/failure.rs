@@ -10,7 +10,7 @@ use crate::sql;
 pub const JOB_PATH: &str = "sql";
 
 /// How [`DataError::InputChanged`] begins: engines hand errors on as text.
-const CHANGED: &str = "input changed: ";
+pub const CHANGED: &str = "input changed: ";
 
 /// An error of planning or running a query as ours.
 pub fn failure(error: &DataFusionError) -> DataError {
