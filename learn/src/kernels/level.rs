@@ -6,7 +6,7 @@ mod vector;
 
 pub use single::Single;
 pub use vector::Vector;
-pub(crate) use vector::{prefetch, warm};
+pub(crate) use vector::{prefetch, prefetch_far, warm};
 
 use crate::algorithm::LearnError;
 

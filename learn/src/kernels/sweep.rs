@@ -6,7 +6,7 @@
 
 use super::accumulate::{self, Sums};
 use super::design::{Design, Term};
-use super::level::{Vector, prefetch};
+use super::level::{Vector, prefetch_far};
 use super::margins::{self, Linear};
 use super::{CHUNK, LANES, MOST_PARTS, Number};
 
@@ -220,7 +220,7 @@ impl<T: Number, const G: usize> Strip<'_, T, G> {
 pub(super) fn ask_ahead<T>(block: &[T; LANES]) {
     let address = block.as_ptr().wrapping_add(AHEAD);
     for line in 0..LANES * size_of::<T>() / LINE {
-        prefetch(address.wrapping_byte_add(line * LINE));
+        prefetch_far(address.wrapping_byte_add(line * LINE));
     }
 }
 
@@ -279,7 +279,7 @@ impl Ahead {
         }
         let lines = self.left.min(2 * LINES);
         for _ in 0..lines {
-            prefetch(self.line);
+            prefetch_far(self.line);
             self.line = self.line.wrapping_add(LINE);
         }
         self.left -= lines;
