@@ -9,7 +9,6 @@ use crate::math;
 pub(crate) enum Function {
     Sigmoid,
     Exp,
-    Ln,
 }
 
 impl Function {
@@ -36,7 +35,6 @@ impl Kernel for Each<'_> {
         match self.0 {
             Function::Sigmoid => each!(math::sigmoid),
             Function::Exp => each!(math::exp),
-            Function::Ln => each!(math::ln),
         }
     }
 }

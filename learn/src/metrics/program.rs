@@ -152,7 +152,8 @@ impl Metrics {
                 Some(Compensated::of(scored.rows().filter(|(.., w)| *w > 0.0).map(|(f, y, w)| w * term(f, y))))
             };
             let cut = (self.is_drawn || !self.metrics.iter().all(|metric| metric.is_ranked())).then_some(self.cut);
-            let mut sums = Sums::of(self.task, cut, &scored);
+            let errors = self.is_drawn || self.metrics.iter().any(|metric| matches!(metric.how, How::Sums(_) | How::Term(..)));
+            let mut sums = Sums::of(self.task, cut, errors, &scored);
             if self.is_drawn {
                 sums.shape = Shape::of(self.task, &scored);
             }
@@ -269,6 +270,7 @@ impl Metrics {
         sums.weighs()?;
         let scan = |class: usize| &scans[class * Segment::ALL.len()];
         let value = match (self.metrics[at].how, table) {
+            (How::Loss, _) => sums.mean_loss(),
             (How::Sums(of), _) => of(sums),
             (How::Decisions(of), _) => of(&sums.decisions()),
             (How::Term(_, why, of), _) => {

@@ -154,8 +154,12 @@ impl Scoring {
 
     /// Scores of a shard whose rows have one each.
     fn keep_one(&self, shard: &EncodedShard) -> Option<Vec<f64>> {
+        let spans = self.spans(shard);
+        if spans.first() == Some(&(0..shard.rows)) {
+            return self.scores(shard, 0..shard.rows);
+        }
         let mut out = vec![f64::NAN; shard.rows];
-        for rows in self.spans(shard) {
+        for rows in spans {
             out[rows.clone()].copy_from_slice(&self.scores(shard, rows)?);
         }
         Some(out)

@@ -7,7 +7,7 @@ use super::curves::Shape;
 use super::decisions::Decisions;
 use super::table::Outcome;
 use crate::algorithm::Merge;
-use crate::kernels::each::Function;
+use crate::kernels::level::{Kernel, Level, Vector};
 use crate::math;
 use crate::model::Task;
 use crate::statistics::compensated::Compensated;
@@ -125,6 +125,7 @@ impl Merge for Spread {
 }
 
 /// −ln of a probability, clipped as scikit-learn does for f64.
+#[inline(always)]
 pub(super) fn surprise(probability: f64) -> f64 {
     -math::ln(clipped(probability))
 }
@@ -135,6 +136,44 @@ fn clipped(probability: f64) -> f64 {
     if clipped > 1.0 - f64::EPSILON { 1.0 - f64::EPSILON } else { clipped }
 }
 
+/// The bits of [`Sums::of`] for rows that weigh 1, without a branch that a row decides: a search asks it of every trial.
+struct TwoClasses<'a> {
+    cut: f64,
+    errors: bool,
+    scores: &'a [f64],
+    target: &'a [f64],
+}
+
+impl Kernel for TwoClasses<'_> {
+    /// None where a row is not sound.
+    type Output = Option<Sums>;
+
+    #[inline(always)]
+    fn run<V: Vector>(self) -> Option<Sums> {
+        let (mut losses, mut sums) = (vec![0.0; self.scores.len()], Sums::empty());
+        let (mut sound, mut positive, mut predicted, mut both) = (0u64, 0u64, 0u64, 0u64);
+        for ((loss, &p), &y) in losses.iter_mut().zip(self.scores).zip(self.target) {
+            *loss = surprise(if y == 1.0 { p } else { 1.0 - p });
+            sound += u64::from(p.is_finite() & ((y == 0.0) | (y == 1.0)));
+            positive += u64::from(y == 1.0);
+            predicted += u64::from(p >= self.cut);
+            both += u64::from((y == 1.0) & (p >= self.cut));
+        }
+        let rows = losses.len() as u64;
+        if sound < rows {
+            return None;
+        }
+        sums.loss = Compensated::of(losses);
+        for (p, y) in self.scores.iter().zip(if self.errors { self.target } else { &[] }) {
+            sums.squared.add((y - p) * (y - p));
+            sums.surplus[usize::from((p * BINS as f64) as u8).min(BINS - 1)] += p - y;
+        }
+        let counts = [rows, positive, both, predicted - both, rows + 2 * both - positive - predicted];
+        let [weight, positive, true_positive, false_positive, correct] = counts.map(|n| Compensated::of([n as f64]));
+        Some(Sums { rows, weight, positive, true_positive, false_positive, correct, ..sums })
+    }
+}
+
 impl Sums {
     /// No row yet, so that every weight is 1.
     pub fn empty() -> Self {
@@ -142,13 +181,13 @@ impl Sums {
     }
 
     /// Sums of one segment of a shard where a row has one score; from `cut` on it is positive. Without one, classes are only counted.
-    pub fn of(task: Task, cut: Option<f64>, scored: &Scored) -> Self {
+    /// Without `errors`, sums of the differences of probability and class may be left out.
+    pub fn of(task: Task, cut: Option<f64>, errors: bool, scored: &Scored) -> Self {
         let unit = scored.weight.is_none_or(|w| w.iter().all(|w| *w == 1.0));
-        let fit = |all, (score, target): (&f64, &f64)| all & score.is_finite() & ((*target == 0.0) | (*target == 1.0));
         if let (Task::Binary, Some(cut), true) = (task, cut, unit)
-            && scored.scores.iter().zip(scored.target).fold(true, fit)
+            && let Some(sums) = Level::detect().run(TwoClasses { cut, errors, scores: scored.scores, target: scored.target })
         {
-            return Self::of_two_classes(cut, scored.scores, scored.target);
+            return sums;
         }
         let mut sums = Self { unit, ..Self::default() };
         for (score, target, weight) in scored.rows() {
@@ -172,28 +211,6 @@ impl Sums {
             sums.target = Spread::of(usable.map(|(_, y, w)| (y, w)));
         }
         sums
-    }
-
-    /// The same bits of sound rows that weigh 1, without a branch that a row decides: a search asks it of every trial.
-    fn of_two_classes(cut: f64, scores: &[f64], target: &[f64]) -> Self {
-        let rows = || scores.iter().copied().zip(target.iter().copied());
-        let mut logs: Vec<f64> = rows().map(|(p, y)| clipped(if y == 1.0 { p } else { 1.0 - p })).collect();
-        Function::Ln.apply(&mut logs);
-        let (mut loss, mut squared, mut surplus) = (Compensated::default(), Compensated::default(), [0.0; BINS]);
-        let (mut positive, mut predicted, mut both) = (0u64, 0u64, 0u64);
-        for ((p, y), log) in rows().zip(&logs) {
-            loss.add(-log);
-            squared.add((y - p) * (y - p));
-            surplus[usize::from((p * BINS as f64) as u8).min(BINS - 1)] += p - y;
-            positive += u64::from(y > 0.5);
-            predicted += u64::from(p >= cut);
-            both += u64::from((y > 0.5) & (p >= cut));
-        }
-        let rows = logs.len() as u64;
-        let counts = [rows, positive, both, predicted - both, rows + 2 * both - positive - predicted];
-        let [weight, positive, true_positive, false_positive, correct] =
-            counts.map(|n| Compensated::of(std::iter::once(n as f64)));
-        Self { rows, weight, positive, loss, squared, true_positive, false_positive, correct, surplus, ..Self::empty() }
     }
 
     fn fits(&mut self, task: Task, score: f64, target: f64, weight: f64) -> bool {

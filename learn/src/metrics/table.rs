@@ -37,7 +37,9 @@ pub struct Metric {
 /// What a value follows from.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum How {
-    /// Sums over rows.
+    /// The sum of the rows' losses.
+    Loss,
+    /// Other sums over rows.
     Sums(fn(&Sums) -> Outcome),
     /// Which rows of two classes are predicted positive.
     Decisions(fn(&Decisions) -> Outcome),
@@ -81,7 +83,7 @@ fn mean(_: &Sums, mean: f64) -> Outcome {
 const ROWS: &[Metric] = &[
     Metric { name: "auc", tasks: &[Binary, Anomaly], usual: &[Binary, Anomaly], doc: "area under the receiver operating characteristic; ties count half", same: &["roc_auc", "roc_auc_score", "area_under_roc", "auroc"], how: How::Ranks(Scan::auc), ..LARGER },
     Metric { name: "pr_auc", tasks: &[Binary, Anomaly], usual: &[Binary, Anomaly], doc: "average precision: Σ (recallₙ − recallₙ₋₁) · precisionₙ over thresholds", same: &["average_precision", "average_precision_score", "area_under_pr", "aucpr", "auc_pr", "auprc"], how: How::Ranks(Scan::average_precision), ..LARGER },
-    Metric { name: "log_loss", tasks: &[Binary, Multiclass], usual: &[Binary, Multiclass], doc: "mean negative log-likelihood, probabilities clipped to [2⁻⁵², 1 − 2⁻⁵²]", same: &["binary_logloss", "multi_logloss", "mlogloss", "cross_entropy"], negated: &["neg_log_loss"], how: How::Sums(Sums::mean_loss), ..SMALLER },
+    Metric { name: "log_loss", tasks: &[Binary, Multiclass], usual: &[Binary, Multiclass], doc: "mean negative log-likelihood, probabilities clipped to [2⁻⁵², 1 − 2⁻⁵²]", same: &["binary_logloss", "multi_logloss", "mlogloss", "cross_entropy"], negated: &["neg_log_loss"], how: How::Loss, ..SMALLER },
     Metric { name: "brier", tasks: &[Binary], usual: &[Binary], doc: "mean squared difference of probability and class", same: &["brier_score", "brier_score_loss"], negated: &["neg_brier_score"], how: How::Sums(Sums::mean_square), ..SMALLER },
     Metric { name: "accuracy", tasks: &[Binary], usual: &[Binary], doc: "share of rows whose class is right; a probability from the model's threshold on is positive, 0.5 unless one is chosen", same: &["acc", "accuracy_score"], how: How::Decisions(Decisions::accuracy), ..LARGER },
     Metric { name: "precision", tasks: &[Binary], doc: "true positives among predicted positives", same: &["precision_score"], how: How::Decisions(Decisions::precision), ..LARGER },

@@ -56,7 +56,7 @@ impl Score for Opened {
         let design = Design::new(&self.schema, shard, rows.clone()).unwrap_or_else(|e| panic!("encoded for another model: {e}"));
         let offset = shard.offset.as_deref().map(|offset| &offset[rows.clone()]);
         let (outputs, mut own) = (self.functions.len(), vec![0.0; rows.len()]);
-        let mut out = vec![0.0; rows.len() * outputs];
+        let mut out = vec![0.0; if outputs == 1 { 0 } else { rows.len() * outputs }];
         for (class, (intercept, weight)) in self.functions.iter().enumerate() {
             margins(self.level, &design, Linear { intercept: *intercept, shift: &self.shift, weight }, offset, &mut own);
             if outputs == 1 {

@@ -146,11 +146,11 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
                 Model::Clusters(model) => Some(ClusterMetrics::new(model, &schema, level, [true; 3], names.clone())),
                 _ => None,
             };
-            Box::new(Erased(Waves { each: asked.models.iter().filter_map(of).collect(), cases }))
+            Box::new(Erased(Waves { each: asked.models.iter().filter_map(of).collect(), cases, is_brief: false }))
         }
         Task::Ranking => {
             let each = cases.cuts.iter().map(|_| of_queries(Scoring::of_columns(outputs), &metrics)).collect();
-            Box::new(Erased(Waves { each, cases }))
+            Box::new(Erased(Waves { each, cases, is_brief: false }))
         }
         _ => {
             let per_pass = DEFAULT_PER_PASS;
@@ -162,7 +162,8 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
                 cut: *cut,
                 is_drawn: false,
             };
-            Box::new(Erased(Waves { each: cases.cuts.iter().map(of).collect(), cases }))
+            let is_brief = outputs == 1 && !metrics.iter().any(|metric| metric.is_ranked());
+            Box::new(Erased(Waves { each: cases.cuts.iter().map(of).collect(), cases, is_brief }))
         }
     })
 }

@@ -17,6 +17,8 @@ const AT_ONCE: usize = 256;
 pub(super) struct Waves<A> {
     pub each: Vec<A>,
     pub cases: Cases,
+    /// Whether a measurement is one step, and its partial a few sums.
+    pub is_brief: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -89,12 +91,27 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
         Ok(())
     }
 
+    /// Whether a case is scored and measured at one go, and nothing of it kept: such cases share a wave, so that a shard comes from
+    /// memory once for all models. The scores of the first serve other cases, too.
+    fn is_passing(&self, case: &Case) -> bool {
+        self.is_brief && case.model() > 0
+    }
+
+    /// The rows of a case, ready for its step.
+    fn made(&self, (case, message): &(Case, A::Message), segment: &EncodedShard, common: &mut Common) -> Made<A::Local> {
+        let ((rows, totals), mut local) = (self.cases.make(case, segment, common), A::Local::default());
+        self.each[case.model()].advance(message, &[], &rows, &mut local);
+        Made { case: case.clone(), rows, totals, local }
+    }
+
     fn next_wave(&self, state: &mut State<A::State>) -> Result<(), LearnError> {
         let mut room = DEFAULT_PER_PASS / self.cases.outputs.max(1) as u64;
-        while let Some((case, rows)) =
-            state.waiting.pop_if(|(_, rows)| state.wave.is_empty() || (*rows <= room && state.wave.len() < AT_ONCE))
+        let held = |(case, rows): &(Case, u64)| if self.is_passing(case) { 0 } else { *rows };
+        while let Some(next) =
+            state.waiting.pop_if(|next| state.wave.is_empty() || (held(next) <= room && state.wave.len() < AT_ONCE))
         {
-            room = room.saturating_sub(rows);
+            room = room.saturating_sub(held(&next));
+            let (case, _) = next;
             let start = self.each[case.model()].start()?;
             state.wave.push((case, start));
         }
@@ -155,12 +172,9 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Algorithm for Waves<A> 
             return;
         }
         let segment = shard.segment(self.cases.asked.segment);
-        for (case, message) in wave {
+        for step @ (case, message) in wave.iter().filter(|(case, _)| !self.is_passing(case)) {
             let kept = before.iter().position(|made| made.case == *case).map(|at| before.swap_remove(at));
-            let mut made = kept.unwrap_or_else(|| {
-                let (rows, totals) = self.cases.make(case, &segment, &mut local.common);
-                Made { case: case.clone(), rows, totals, local: A::Local::default() }
-            });
+            let mut made = kept.unwrap_or_else(|| self.made(step, &segment, &mut local.common));
             self.each[case.model()].advance(message, &[], &made.rows, &mut made.local);
             local.wave.push(made);
         }
@@ -178,18 +192,21 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Algorithm for Waves<A> 
         if !self.cases.fits(shard) {
             return Some(Partial::Unfit);
         }
+        let rows = shard.segment(self.cases.asked.segment);
         if wave.is_empty() {
-            let rows = shard.segment(self.cases.asked.segment);
             let count = |slicing| {
                 let slices = self.cases.slices(slicing, &rows).into_iter().take(MOST_SLICES + 1);
                 slices.map(|(values, rows)| (values, rows.len() as u64)).collect()
             };
             return Some(Partial::Count(rows.rows as u64, (0..self.cases.asked.slices.len()).map(count).collect()));
         }
-        let of = |((case, message), made): (&(Case, A::Message), &Made<A::Local>)| {
-            (self.each[case.model()].partial(message, &[], &made.rows, &made.local), made.totals.clone())
+        let mut kept = local.wave.iter();
+        let of = |step @ (case, message): &(Case, A::Message)| {
+            let passing = self.is_passing(case).then(|| self.made(step, &rows, &mut Common::default()));
+            let made = passing.as_ref().or_else(|| kept.next())?;
+            Some((self.each[case.model()].partial(message, &[], &made.rows, &made.local), made.totals.clone()))
         };
-        Some(Partial::Wave(wave.iter().zip(&local.wave).map(of).collect()))
+        Some(wave.iter().map(of).collect::<Option<_>>().map_or(Partial::Unfit, Partial::Wave))
     }
 
     fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<Progress, LearnError> {
