@@ -42,6 +42,33 @@ fn so_do_many_rows_that_are_asked_roughly_and_those_for_which_that_is_not_enough
     // No row of the first Hessians has it.
     rows.columns[2] = Column::F64((0..30_000).map(|row| f64::from(u8::from(row % 4_000 > 3_500))).collect());
     assert_penalties(&rows.shards(4_000));
+    // Too few of a class for a part of the rows.
+    let mut rare = self::rows(30_000, Segment::Train);
+    rare.target.iter_mut().flatten().enumerate().filter(|(row, _)| row % 40 != 0).for_each(|(_, class)| *class = 0.0);
+    assert_penalties(&rare.shards(4_000));
+}
+
+#[test]
+fn models_that_are_measured_together_come_to_what_each_does_alone() {
+    let shards = rows(5_000, Segment::Test).shards(700);
+    let linear = |b| Model::Linear(LinearModel { task: Task::Binary, intercept: 0.0, coefficients: vec![2.0, b] });
+    let models = [-1.0, -0.5, 0.0].map(linear);
+    let measured = |models: &[Model], metrics: &[&str]| {
+        let asked =
+            Assessment::of(Task::Binary, models.to_vec(), 2, Segment::Test, metrics.iter().map(|&name| name.into()).collect());
+        let assess = program("assess", json!(Assessment { lots: Some(2), replicates: 2, ..asked }), &NAMES);
+        serde_json::from_value::<Assessed>(assert_independent_of_workers(&*assess, &shards)).unwrap().models
+    };
+    let all = ["log_loss", "recall", "brier", "calibration_error", "auc"];
+    for some in [&all[..1], &all[..2], &all[..4], &all] {
+        for (model, together) in models.iter().zip(measured(&models, some)) {
+            let alone = &measured(std::slice::from_ref(model), &all)[0];
+            assert!(
+                some.iter().all(|name| together.value(name).unwrap() == alone.value(name).unwrap()),
+                "{together:?}, {alone:?}"
+            );
+        }
+    }
 }
 
 fn assert_penalties(shards: &[EncodedShard]) {

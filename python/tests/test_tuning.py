@@ -5,7 +5,7 @@ import re
 
 import numpy as np
 import pandas as pd
-from loans import ROWS, X, job, part, run
+from loans import ROWS, X, job, loans, part, run
 from numpy.testing import assert_allclose
 from sklearn import metrics
 from sklearn.linear_model import ElasticNet, LogisticRegression
@@ -21,10 +21,10 @@ BY_BRANCH = {"by": "group", "column": "branch"}
 BOOSTED = {"algorithm": "gradient_boosting", "objective": "binary", "trees": 18, "max_leaves": 4}
 
 
-def folds(trial):
-    held_out = [(int(bits) >> ROWS["branch"].to_numpy()) & 1 == 1 for bits in trial["metrics"]["branches"]["values"]]
+def folds(trial, rows=ROWS):
+    held_out = [(int(bits) >> rows["branch"].to_numpy()) & 1 == 1 for bits in trial["metrics"]["branches"]["values"]]
     assert (sum(held_out) == 1).all()
-    return [(ROWS[~own], ROWS[own]) for own in held_out]
+    return [(rows[~own], rows[own]) for own in held_out]
 
 
 def logistic(rows, l2, target="bad"):
@@ -53,6 +53,16 @@ class Searches(Case):
             board = found.leaderboard.to_pandas()
             self.assertTrue(len(board) == 9 and board["log_loss"].is_monotonic_increasing)
             self.assertEqual(found.model.record["parameters"]["l2"], board["train.l2"][0])
+
+    def test_folds_of_so_many_rows_that_a_part_of_them_leads_the_way(self):
+        rows, tune = loans(45_000), {"folds": 3, "metric": "log_loss", "space": {"train.l2": [1e-7, 1e-4, 0.01, 1]}}
+        found = run(rows=rows, split=BY_BRANCH, tune=tune, evaluate={"metrics": [BRANCHES]})
+        for trial in found.result.tune.trials:
+            theirs = [
+                metrics.log_loss(own["bad"], logistic(others, trial["settings"]["train.l2"]).predict_proba(own[X]))
+                for others, own in folds(trial, rows)
+            ]
+            assert_allclose(trial["metrics"]["log_loss"]["values"], theirs, atol=1e-6, rtol=0)
 
     def test_folds_of_elastic_nets(self):
         tune = {"folds": 3, "space": {"train.l1": [0.001, 0.3, 2], "train.l2": [0, 0.5]}}

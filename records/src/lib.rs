@@ -33,7 +33,7 @@ pub fn now_ns() -> i64 {
 }
 
 /// Rises, with a changelog entry, whenever the same job may give other bits.
-pub const NUMERIC_VERSION: u32 = 7;
+pub const NUMERIC_VERSION: u32 = 8;
 
 /// What gives other bits from each numeric version on.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
@@ -47,6 +47,7 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
     "k-means chooses its first centres among means of rows; extra trees draw all splits of categories as often; \
      partitions that a query excludes have no say in the types of columns",
     "searches compare penalties over many rows to seven digits, and stop trees that cannot win; some queries gave wrong rows before",
+    "searches of penalties over many rows begin on a part of them",
 ];
 
 /// Version of the format of models; those of version 1 are read too.

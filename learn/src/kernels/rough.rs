@@ -1,7 +1,7 @@
 //! Logistic loss, gradient and Hessian of several linear functions in one pass, to seven digits: numeric columns are standardised into f32
 //! once for all functions, and short sums in f32 are gathered in f64. Searches compare models by it; none that is kept is fitted so.
 
-use super::level::{Kernel, Level, Vector, prefetch};
+use super::level::{Kernel, Level, Vector, prefetch_far};
 use super::{Affine, Design, LANES, Rows, SecondOrder, Term, lane_sum};
 
 /// Rows at a time: some dozens of columns stay in the nearest cache.
@@ -20,23 +20,32 @@ struct Tile([f32; ROWS]);
 pub struct Asked {
     /// p + 1 values.
     pub coefficients: Vec<f64>,
-    /// The Hessian, estimated from one row in so many; absent: it stays empty.
+    /// The Hessian, estimated from one in so many of the rows that are read; absent: it stays empty.
     pub hessian_of: Option<usize>,
 }
 
-/// The sums of each function over all rows of a design.
+/// The sums of each function over all rows of a design, estimated from one row in `every`.
 ///
 /// # Panics
 /// If a column is not numeric, or lengths differ.
-pub fn logistic(level: Level, design: &Design<'_>, affine: Affine<'_>, rows: Rows<'_>, asked: &[Asked]) -> Vec<SecondOrder> {
+pub fn logistic(
+    level: Level,
+    design: &Design<'_>,
+    affine: Affine<'_>,
+    rows: Rows<'_>,
+    every: usize,
+    asked: &[Asked],
+) -> Vec<SecondOrder> {
     rows.check(design);
-    level.run(Rough { design, affine, rows, asked })
+    level.run(Rough { design, affine, rows, stride: ROWS * every.max(1), asked })
 }
 
 struct Rough<'a> {
     design: &'a Design<'a>,
     affine: Affine<'a>,
     rows: Rows<'a>,
+    /// Rows from one tile to the next.
+    stride: usize,
     asked: &'a [Asked],
 }
 
@@ -64,10 +73,11 @@ impl Sums {
         }
     }
 
-    fn finish(self, rows: usize) -> SecondOrder {
+    fn finish(self, read: usize, rows: usize) -> SecondOrder {
         let (gradient, hessian) = self.long[1..].split_at(self.coefficients.len());
-        let hessian = hessian.iter().map(|sum| sum * (rows as f64 / self.seen.max(1) as f64)).collect();
-        SecondOrder { loss: self.long[0], gradient: gradient.to_vec(), hessian }
+        let of_all = |seen: usize| move |sum: &f64| sum * (rows as f64 / seen.max(1) as f64);
+        let (gradient, hessian) = (gradient.iter().map(of_all(read)).collect(), hessian.iter().map(of_all(self.seen)).collect());
+        SecondOrder { loss: of_all(read)(&self.long[0]), gradient, hessian }
     }
 }
 
@@ -79,8 +89,10 @@ impl Kernel for Rough<'_> {
         let mut all: Vec<Sums> = self.asked.iter().map(Sums::new).collect();
         let mut columns = vec![Tile([1.0; ROWS]); self.design.width + 1];
         let [mut margin, mut loss, mut residual, mut curvature, mut bent] = [Tile([0.0; ROWS]); 5];
-        for (number, at) in (0..self.design.rows).step_by(ROWS).enumerate() {
+        let mut read = 0;
+        for (number, at) in (0..self.design.rows).step_by(self.stride).enumerate() {
             let n = ROWS.min(self.design.rows - at);
+            read += n;
             self.standardise(at, n, &mut columns[1..]);
             let [sign, weight, offset] = self.roles(at, n);
             for (asked, sums) in self.asked.iter().zip(&mut all) {
@@ -102,12 +114,12 @@ impl Kernel for Rough<'_> {
                     }
                     sums.seen += n;
                 }
-                if number % SHORT == SHORT - 1 || at + n == self.design.rows {
+                if number % SHORT == SHORT - 1 || at + self.stride >= self.design.rows {
                     sums.gather();
                 }
             }
         }
-        all.into_iter().map(|sums| sums.finish(self.design.rows)).collect()
+        all.into_iter().map(|sums| sums.finish(read, self.design.rows)).collect()
     }
 }
 
@@ -120,12 +132,12 @@ impl Rough<'_> {
                 Term::F32(x) => {
                     // What of the shift an f32 cannot hold is taken off afterwards.
                     let (near, rest) = (shift as f32, (shift - f64::from(shift as f32)) as f32);
-                    for (t, x) in out.0.iter_mut().zip(ahead(&x[at..at + n])) {
+                    for (t, x) in out.0.iter_mut().zip(self.ahead(&x[at..at + n])) {
                         *t = (x - near - rest) * scale as f32;
                     }
                 }
                 Term::F64(x) => {
-                    for (t, x) in out.0.iter_mut().zip(ahead(&x[at..at + n])) {
+                    for (t, x) in out.0.iter_mut().zip(self.ahead(&x[at..at + n])) {
                         *t = ((x - shift) * scale) as f32;
                     }
                 }
@@ -139,7 +151,7 @@ impl Rough<'_> {
     fn roles(&self, at: usize, n: usize) -> [Tile; 3] {
         let [mut sign, mut weight, mut offset] = [Tile([0.0; ROWS]); 3];
         let [negative, positive] = self.rows.class_weight.unwrap_or([1.0; 2]);
-        for ((sign, weight), y) in sign.0.iter_mut().zip(&mut weight.0).zip(ahead(&self.rows.target[at..at + n])) {
+        for ((sign, weight), y) in sign.0.iter_mut().zip(&mut weight.0).zip(self.ahead(&self.rows.target[at..at + n])) {
             (*sign, *weight) = if *y > 0.5 { (-1.0, positive as f32) } else { (1.0, negative as f32) };
         }
         for (weight, own) in weight.0.iter_mut().zip(self.rows.weight.map_or(&[][..], |all| &all[at..at + n])) {
@@ -150,15 +162,15 @@ impl Rough<'_> {
         }
         [sign, weight, offset]
     }
-}
 
-/// Asks the memory for the rows behind these.
-#[inline(always)]
-fn ahead<T>(rows: &[T]) -> &[T] {
-    for line in (0..ROWS * size_of::<T>()).step_by(64) {
-        prefetch(rows.as_ptr().wrapping_add(ROWS).wrapping_byte_add(line));
+    /// Asks the memory for the tile after the next: the next one would not be there in time.
+    #[inline(always)]
+    fn ahead<'r, T>(&self, rows: &'r [T]) -> &'r [T] {
+        for line in (0..ROWS * size_of::<T>()).step_by(64) {
+            prefetch_far(rows.as_ptr().wrapping_add(2 * self.stride).wrapping_byte_add(line));
+        }
+        rows
     }
-    rows
 }
 
 #[inline(always)]
@@ -232,12 +244,15 @@ mod tests {
             let linear = Linear { intercept: -0.3, shift: affine.shift, weight: &[3.0 * b, -4.0] };
             let exact = second_order(Level::detect(), Loss::Logistic, &design, linear, affine, rows);
             let asked = [Some(1), None].map(|hessian_of| Asked { coefficients: vec![-0.3, b, -1.0], hessian_of });
-            let found = logistic(Level::detect(), &design, affine, rows, &asked);
-            assert!(Level::available().into_iter().all(|level| logistic(level, &design, affine, rows, &asked) == found));
+            let found = logistic(Level::detect(), &design, affine, rows, 1, &asked);
+            assert!(Level::available().into_iter().all(|level| logistic(level, &design, affine, rows, 1, &asked) == found));
             assert_eq!(found[1], SecondOrder { hessian: Vec::new(), ..found[0].clone() });
             let flat = |s: &SecondOrder| [&[s.loss][..], &s.gradient, &s.hessian].concat();
             let is_near = |(a, b): (f64, f64)| (a - b).abs() < 3e-7 * (5_001.0 + b.abs());
             assert!(flat(&found[0]).into_iter().zip(flat(&exact)).all(is_near), "{found:?} beside {exact:?}");
+            let part = &logistic(Level::detect(), &design, affine, rows, 3, &asked)[0];
+            let ratios = [part.loss / exact.loss, part.hessian[0] / exact.hessian[0]];
+            assert!(ratios.iter().all(|ratio| (1e-6..0.3).contains(&(ratio - 1.0).abs())), "{ratios:?}");
         }
     }
 }

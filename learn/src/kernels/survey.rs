@@ -4,10 +4,12 @@
 //! sums are enough.
 
 mod columns;
+mod pooled;
 
 use serde::{Deserialize, Serialize};
 
 use self::columns::Columns;
+pub use self::pooled::pooled;
 use super::design::{Design, Term};
 use super::level::{Kernel, Level, Vector};
 use super::{LANES, Number, Rows, lane_sum};
@@ -142,7 +144,13 @@ impl Kernel for Look<'_> {
         };
         let seen = match classes {
             1 => numbers::<V, 1>(design, apart, &weight, &net, [weight.clone()]),
-            _ => numbers::<V, 2>(design, apart, &weight, &net, [0.0, 1.0].map(|y| of_class(&weight, rows.target, y))),
+            _ => numbers::<V, 2>(
+                design,
+                apart,
+                &weight,
+                &net,
+                [of_class(&weight, rows.target, 0.0), of_class(&weight, rows.target, 1.0)],
+            ),
         };
         Survey {
             rows: design.rows as u64,
@@ -172,8 +180,8 @@ struct Seen {
 #[inline(always)]
 fn of_class(weight: &[f64], target: &[f64], class: f64) -> Vec<f64> {
     let mut out = vec![0.0; weight.len()];
-    for ((out, w), t) in out.iter_mut().zip(weight).zip(target) {
-        *out = if *t == class { *w } else { 0.0 };
+    for ((out, &w), &t) in out.iter_mut().zip(weight).zip(target) {
+        *out = if t == class { w } else { 0.0 };
     }
     out
 }
@@ -275,8 +283,9 @@ fn one_nan(x: f64) -> f64 {
     if x.is_nan() { f64::NAN } else { x }
 }
 
+/// Values of which something holds.
 #[inline(always)]
-fn count<T: Number>(values: &[T], what: impl Fn(f64) -> bool) -> u64 {
+pub(crate) fn count<T: Number>(values: &[T], what: impl Fn(f64) -> bool) -> u64 {
     // A loop: the closures of an iterator chain would keep the baseline's instructions.
     let mut found = 0;
     for x in values {

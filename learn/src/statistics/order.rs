@@ -1,6 +1,7 @@
 //! Floats as integers in the same order: the key of exact quantiles and of exact ranks.
 
 /// A key whose unsigned order is the order of the numbers; −0.0 and 0.0 share one. `value` is not NaN.
+#[inline(always)]
 pub fn key(value: f64) -> u64 {
     let bits = if value == 0.0 { 0 } else { value.to_bits() };
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }

@@ -1,7 +1,8 @@
 //! `penalties`: linear models that differ in `l1` and `l2` alone, in the same passes. Loss, gradient and Hessian of the rows know
 //! nothing of penalties, so what is computed for one model serves all. The least penalised one goes first; each other one begins at the
 //! best point on its way, and asks rows only where Taylor's expansion around a known point is not good enough. For the squared loss it
-//! always is. Many rows of numeric columns are asked to seven digits ([`rough`]), as long as the Hessians are well conditioned.
+//! always is. Many rows of numeric columns are asked to seven digits ([`rough`]), as long as the Hessians are well conditioned,
+//! and only some of them while the leader is far from where anybody ends ([`Sight`]).
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use serde_json::{Value, json};
 
 use super::{FittedLinear, Glm, Optimizer, Solver, State as Fit, begun};
 use crate::algorithm::{Algorithm, LearnError, Progress};
-use crate::algorithms::scaling::{Scaling, numeric_slots};
+use crate::algorithms::scaling::{ClassWeight, Scaling, numeric_slots};
 use crate::algorithms::steps::{Message, Partial};
 use crate::algorithms::{linear_regression, logistic_regression};
-use crate::kernels::{Affine, Level, Loss, rough};
+use crate::kernels::{Affine, Level, Loss, rough, survey};
 use crate::linalg::Symmetric;
 use crate::optimizer::quadratic::rank;
 use crate::optimizer::{Newton, Status, dot, norm};
@@ -42,9 +43,11 @@ const MANY_ROWS: u64 = 2_000;
 const WELL_CONDITIONED: f64 = 1e-3;
 /// Error of a rough loss, relative, at most.
 const ROUGH_LOSS: f64 = 1e-7;
-/// The leader's first steps, far from where anybody ends, take the Hessian of one row in [`FAR_PART`].
-const FAR_STEPS: u32 = 3;
-const FAR_PART: usize = 16;
+/// Rows of the rarer class for each slot from which on a part of the rows has an optimum near that of all.
+const MANY_EVENTS: f64 = 250.0;
+/// A step of the leader after which it looks closer, and the passes after which it does in any case.
+const SHORT_STEP: f64 = 0.1;
+const MOST_GLANCES: u32 = 6;
 
 type Parameters = BTreeMap<String, Value>;
 
@@ -159,14 +162,30 @@ struct State {
     reference: Option<f64>,
     /// While rows are asked roughly: the survey, to begin anew with if that is not good enough.
     rough: Option<Partial>,
-    /// Passes since the survey.
-    steps: u32,
+    sight: Sight,
+    /// Passes with this sight.
+    glances: u32,
 }
 
-impl State {
-    /// Of one row in how many a Hessian is made now.
-    fn hessian_of(&self) -> usize {
-        if self.rough.is_some() && self.steps < FAR_STEPS { FAR_PART } else { 1 }
+/// How closely the leader looks at rough rows.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+enum Sight {
+    /// It goes to the optimum of a part of them, of which nobody else hears.
+    Far,
+    /// The Hessian is that of a part.
+    Near,
+    #[default]
+    Whole,
+}
+
+impl Sight {
+    /// One row in how many is read, and one in how many of these makes the Hessian.
+    fn parts(self) -> [usize; 2] {
+        match self {
+            Sight::Far => [8, 2],
+            Sight::Near => [1, 4],
+            Sight::Whole => [1, 1],
+        }
     }
 }
 
@@ -174,8 +193,8 @@ impl State {
 #[derive(Serialize, Deserialize)]
 struct Question {
     each: Vec<Message>,
-    /// Where seven digits are enough: the scales of the slots, and [`State::hessian_of`].
-    rough: Option<(Vec<f64>, usize)>,
+    /// Where seven digits are enough: the scales of the slots, and which rows.
+    rough: Option<(Vec<f64>, Sight)>,
 }
 
 impl Path {
@@ -200,19 +219,20 @@ impl Path {
     }
 
     /// What single fits would hear of a shard, to seven digits.
-    fn roughly(&self, each: &[Message], scale: &[f64], every: usize, shard: &EncodedShard) -> Result<Vec<Partial>, LearnError> {
+    fn roughly(&self, each: &[Message], scale: &[f64], sight: Sight, shard: &EncodedShard) -> Result<Vec<Partial>, LearnError> {
         let (leader, mut asked, mut any) = (&self.models[self.leader], Vec::new(), None);
+        let [every, for_hessian] = sight.parts();
         for message in each {
             let (Message::Gradient(point) | Message::SecondOrder { point, .. }) = message else { continue };
             let slots = point.weight.iter().zip(scale).map(|(weight, scale)| weight / scale);
-            let hessian_of = matches!(message, Message::SecondOrder { .. }).then_some(every);
+            let hessian_of = matches!(message, Message::SecondOrder { .. }).then_some(for_hessian);
             asked.push(rough::Asked { coefficients: std::iter::once(point.intercept).chain(slots).collect(), hessian_of });
             any = Some(point);
         }
         let point = any.filter(|point| [point.shift.len(), scale.len()] == [leader.schema.width(); 2]);
         let point = point.ok_or_else(|| LearnError::Data("a step is of another schema than the fit".into()))?;
         let (design, rows) = leader.rows(shard, shard.range(Segment::Train), point.class_weight)?;
-        let sums = rough::logistic(leader.level, &design, Affine { shift: &point.shift, scale }, rows, &asked);
+        let sums = rough::logistic(leader.level, &design, Affine { shift: &point.shift, scale }, rows, every, &asked);
         let partial = |crate::kernels::SecondOrder { loss, gradient, hessian }| {
             if !hessian.is_empty() {
                 return Partial::SecondOrder { loss, gradient, hessian };
@@ -221,6 +241,14 @@ impl Path {
             Partial::Gradient { loss, residual: gradient[0], sums }
         };
         Ok(sums.into_iter().map(partial).collect())
+    }
+
+    /// The survey of a shard at a third of the cost, where nothing needs the classes apart.
+    fn pooled(&self, shard: &EncodedShard) -> Option<Partial> {
+        let leader = &self.models[self.leader];
+        let (design, rows) = leader.rows(shard, shard.range(Segment::Train), None).ok()?;
+        let is_enough = leader.loss == Loss::Logistic && leader.class_weight == ClassWeight::None && design.rows > 0;
+        is_enough.then(|| survey::pooled(leader.level, &design, rows)).flatten().map(Partial::Survey)
     }
 
     /// Whether rough answers are worth a try. Weights must lie well within what an f32 holds.
@@ -233,9 +261,36 @@ impl Path {
             && scaling.factor.iter().chain(&[scaling.weight]).all(|size| (1e-12..1e18).contains(size))
     }
 
+    /// What the leader begins with. A part of the rows may have too few of a rare class.
+    fn first_sight(&self, state: &State) -> Sight {
+        let Some(Partial::Survey(survey)) = &state.rough else { return Sight::Whole };
+        let whole = survey.classes[0].weight + survey.classes[1].weight;
+        let least = MANY_EVENTS * (self.models[self.leader].schema.width() + 1) as f64;
+        let has_many = survey.classes.iter().all(|class| class.weight / whole * survey.rows as f64 >= least);
+        if has_many { Sight::Far } else { Sight::Near }
+    }
+
+    /// Takes the next sight when the leader's step from a point is short. What it knows of a part of the rows does not hold for all.
+    fn look_closer(&self, state: &mut State, known: &Known, reference: f64) -> Result<(), LearnError> {
+        let fit = &mut state.fits[self.leader];
+        let (has_arrived, (scaling, optimizer)) = (fit.status != Status::Continue, begun(fit)?);
+        state.glances += 1;
+        if !has_arrived && norm(&known.step_to(optimizer.ask())) > SHORT_STEP && state.glances < MOST_GLANCES {
+            return Ok(());
+        }
+        let is_far = state.sight == Sight::Far;
+        if is_far {
+            let newton = newton(&self.models[self.leader], scaling, optimizer.ask());
+            *optimizer = Optimizer::Newton(newton.after(optimizer.iterations(), reference));
+            (fit.status, state.known[self.leader]) = (Status::Continue, None);
+        }
+        (state.sight, state.glances) = (if is_far { Sight::Near } else { Sight::Whole }, 0);
+        Ok(())
+    }
+
     /// What the rows answered to a model.
     fn answer(&self, state: &mut State, at: usize, total: Option<Partial>) -> Result<Known, LearnError> {
-        let (model, is_partial) = (&self.models[at], state.hessian_of() > 1);
+        let (model, is_partial) = (&self.models[at], state.sight != Sight::Whole);
         let (scaling, optimizer) = begun(&mut state.fits[at])?;
         let total = total.filter(|total| total.is_of(model.schema.features.len(), model.schema.width()));
         let point = optimizer.ask().to_vec();
@@ -274,8 +329,7 @@ impl Path {
     }
 
     /// Those that wait take a point of the leader if it is better for them, and set out when it has arrived.
-    fn follow(&self, state: &mut State, known: &Known) -> Result<(), LearnError> {
-        let reference = *state.reference.get_or_insert_with(|| norm(&known.gradient));
+    fn follow(&self, state: &mut State, known: &Known, reference: f64) -> Result<(), LearnError> {
         let has_arrived = state.fits[self.leader].status != Status::Continue;
         for (at, model) in self.models.iter().enumerate().filter(|(at, _)| *at != self.leader) {
             let (scaling, optimizer) = begun(&mut state.fits[at])?;
@@ -288,13 +342,16 @@ impl Path {
                 state.known[at] = Some(best);
                 continue;
             }
-            let (l1, l2) = (model.l1_penalties(scaling), model.l2_penalties(scaling));
-            let newton = Newton::new(best.at.clone(), l1, l2, model.loss == Loss::Squared, model.stop);
-            *optimizer = Optimizer::Newton(newton.after(0, reference));
+            *optimizer = Optimizer::Newton(newton(model, scaling, &best.at).after(0, reference));
             self.go_on(state, at, best)?;
         }
         Ok(())
     }
+}
+
+/// A model's steps from a point on.
+fn newton(model: &Glm, scaling: &Scaling, start: &[f64]) -> Newton {
+    Newton::new(start.to_vec(), model.l1_penalties(scaling), model.l2_penalties(scaling), model.loss == Loss::Squared, model.stop)
 }
 
 impl Algorithm for Path {
@@ -324,16 +381,21 @@ impl Algorithm for Path {
             }
         };
         let scaling = state.fits[self.leader].scaling.as_ref().filter(|_| state.rough.is_some());
-        let rough = scaling.map(|scaling| (scaling.factor.clone(), state.hessian_of()));
+        let rough = scaling.map(|scaling| (scaling.factor.clone(), state.sight));
         Question { each: self.asking(state).into_iter().map(of).collect(), rough }
     }
 
     fn partial(&self, Question { each, rough }: &Question, _: &[()], shard: &EncodedShard, (): &()) -> Option<Self::Partial> {
-        if let Some((scale, every)) = rough.as_ref().filter(|_| !shard.range(Segment::Train).is_empty()) {
-            let partials = self.roughly(each, scale, *every, shard);
+        if let Some((scale, sight)) = rough.as_ref().filter(|_| !shard.range(Segment::Train).is_empty()) {
+            let partials = self.roughly(each, scale, *sight, shard);
             return Some(
                 partials.unwrap_or_else(|e| vec![Partial::Fault(e.to_string()); each.len()]).into_iter().map(Some).collect(),
             );
+        }
+        if let [Message::Survey] = each[..]
+            && let Some(survey) = self.pooled(shard)
+        {
+            return Some(vec![Some(survey)]);
         }
         each.iter().map(|message| self.models[self.leader].partial(message, &[], shard, &()).map(Some)).collect()
     }
@@ -348,6 +410,7 @@ impl Algorithm for Path {
             let survey = totals.next().flatten();
             self.begin(state, survey.clone())?;
             state.rough = survey.filter(|survey| self.may_be_rough(state, survey));
+            state.sight = self.first_sight(state);
             return Ok(Progress::Continue);
         }
         for at in self.asking(state) {
@@ -362,10 +425,13 @@ impl Algorithm for Path {
             }
             self.go_on(state, at, known.clone())?;
             if at == self.leader {
-                self.follow(state, &known)?;
+                let reference = *state.reference.get_or_insert_with(|| norm(&known.gradient));
+                if state.sight != Sight::Far {
+                    self.follow(state, &known, reference)?;
+                }
+                self.look_closer(state, &known, reference)?;
             }
         }
-        state.steps += 1;
         Ok(if self.asking(state).is_empty() { Progress::Done } else { Progress::Continue })
     }
 

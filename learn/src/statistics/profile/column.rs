@@ -11,6 +11,7 @@ use super::{ColumnProfile, NumberProfile, Runs, Value};
 use crate::algorithm::Merge;
 use crate::drift::Spread;
 use crate::kernels::Number;
+use crate::kernels::level::{Kernel, Level, Vector};
 use crate::shard::Column;
 use crate::statistics::moments::{ColumnMoments, Moments};
 use crate::statistics::order::value;
@@ -62,6 +63,18 @@ impl Merge for Part {
     }
 }
 
+/// Counts the values that are 0.
+struct Zeros<'a, T>(&'a [T]);
+
+impl<T: Number> Kernel for Zeros<'_, T> {
+    type Output = u64;
+
+    #[inline(always)]
+    fn run<V: Vector>(self) -> u64 {
+        crate::kernels::survey::count(self.0, |value| value == 0.0)
+    }
+}
+
 impl Part {
     /// Of some rows of a column, and among them the drawn ones; `None` for columns that are neither numbers nor text.
     pub(super) fn of(column: &Column, rows: Range<usize>, drawn: &[usize]) -> Option<Self> {
@@ -76,7 +89,7 @@ impl Part {
     fn numbers<T: Number>(values: &[T], rows: Range<usize>, drawn: &[usize]) -> Self {
         let picked = drawn.iter().map(|row| values[*row].number());
         let all = &values[rows];
-        let zeros = all.iter().map(|value| u64::from(value.number() == 0.0)).sum();
+        let zeros = Level::detect().run(Zeros(all));
         Part::Numbers { zeros, values: Values { distinct: of_numbers(all), drawn: runs_of(picked) } }
     }
 

@@ -8,12 +8,15 @@ use super::FEW;
 use super::Runs;
 use crate::algorithm::Merge;
 use crate::kernels::Number;
+use crate::kernels::level::{Kernel, Level, Vector};
 use crate::math::ln;
 use crate::statistics::merge_runs;
 use crate::statistics::order::key;
 
 /// Registers of a sketch: a power of two.
 const REGISTERS: usize = 1 << 10;
+/// The lowest bits of a hash, which give the rank; the others choose the register.
+const RANK_BITS: u32 = u64::BITS - REGISTERS.trailing_zeros();
 /// Places for the few values of a shard: a power of two, most of them free.
 const PLACES: usize = 4 * FEW;
 
@@ -63,9 +66,8 @@ impl Sketch {
 
     #[inline(always)]
     fn see(&mut self, bits: u64) {
-        // The highest bits choose the register, the others give the rank.
-        let rank = (bits | 1 << (u64::BITS - REGISTERS.trailing_zeros())).trailing_zeros() as u8 + 1;
-        let register = &mut self.0[(bits >> (u64::BITS - REGISTERS.trailing_zeros())) as usize];
+        let rank = (bits | 1 << RANK_BITS).trailing_zeros() as u8 + 1;
+        let register = &mut self.0[(bits >> RANK_BITS) as usize];
         if rank > *register {
             *register = rank;
         }
@@ -162,11 +164,32 @@ pub(super) fn of_numbers<T: Number>(values: &[T]) -> Distinct<u64> {
     let Some(more) = values.iter().position(|value| finite(value).is_some_and(|key| !table.add(key))) else {
         return Distinct::Few(table.runs());
     };
-    let mut sketch = Sketch::of(table.runs().iter().map(|(key, _)| key));
-    for key in values[more..].iter().filter_map(finite) {
-        sketch.see(key.bits());
+    let mut all = Distinct::Many(Level::detect().run(Sketching(&values[more..])));
+    all.merge(Distinct::Few(table.runs()));
+    all
+}
+
+/// [`Sketch::of`] the keys of finite numbers, without a branch that a number decides. The first one is finite, and stands in for the others.
+struct Sketching<'a, T>(&'a [T]);
+
+impl<T: Number> Kernel for Sketching<'_, T> {
+    type Output = Sketch;
+
+    #[inline(always)]
+    fn run<V: Vector>(self) -> Sketch {
+        // A bit for each rank that a register has seen.
+        let (mut ranks, mut hashes, first) = ([0_u64; REGISTERS], [0_u64; 256], self.0[0].number());
+        for values in self.0.chunks(hashes.len()) {
+            for (hash, value) in hashes.iter_mut().zip(values) {
+                *hash = key(if value.number().is_finite() { value.number() } else { first }).bits();
+            }
+            for hash in &hashes[..values.len()] {
+                let bits = hash | 1 << RANK_BITS;
+                ranks[(hash >> RANK_BITS) as usize] |= bits & bits.wrapping_neg();
+            }
+        }
+        Sketch(ranks.iter().map(|seen| (u64::BITS - seen.leading_zeros()) as u8).collect())
     }
-    Distinct::Many(sketch)
 }
 
 #[cfg(test)]
@@ -185,6 +208,15 @@ mod tests {
             let (found, expected) = (sketch.estimate() as f64, f64::from(n));
             assert!((found / expected - 1.0).abs() < 0.1, "{found} of {expected}");
         }
+    }
+
+    #[test]
+    fn numbers_give_the_sketch_of_their_keys_at_every_level() {
+        let odd = [1.5, f64::NAN, -0.0, f64::NEG_INFINITY, 0.0];
+        let numbers: Vec<f64> = odd.into_iter().chain((0..5_000).map(|i| f64::from(i) / 7.0 - 100.0)).collect();
+        let keys: Vec<u64> = numbers.iter().copied().filter(|x| x.is_finite()).map(key).collect();
+        assert!(Level::available().into_iter().all(|level| level.run(Sketching(&numbers)) == Sketch::of(&keys)));
+        assert_eq!(of_numbers(&numbers), Distinct::Many(Sketch::of(&keys)));
     }
 
     #[test]

@@ -1,0 +1,115 @@
+//! A survey in one sweep, for fits that weigh neither rows nor classes and whose models are only compared. The moments of both classes
+//! together are right; each class gets its share of them.
+
+#![expect(clippy::needless_range_loop, reason = "one index, in several arrays and in the register's part of a block")]
+
+use super::{Survey, larger, not_below_zero, smaller, survey};
+use crate::kernels::level::{Kernel, Level, Vector, prefetch_far};
+use crate::kernels::{Design, LANES, MOST_PARTS, Number, Rows, Term, lane_sum};
+
+/// Rows between those that are summed and those that the memory is asked for.
+const AHEAD: usize = 512;
+
+/// The survey of two classes; none unless there are rows, none has a weight, and all columns are finite numbers.
+///
+/// # Panics
+/// If the lengths of rows and design differ.
+pub fn pooled(level: Level, design: &Design<'_>, rows: Rows<'_>) -> Option<Survey> {
+    let column = |(_, term): &(usize, Term<'_>)| match *term {
+        Term::F32(x) if rows.weight.is_none() => level.run(Sweep(x)),
+        Term::F64(x) if rows.weight.is_none() => level.run(Sweep(x)),
+        _ => None,
+    };
+    let columns = design.terms.iter().map(column).collect::<Option<Vec<Seen>>>()?;
+    let mut out = survey(level, 2, false, &Design { terms: Vec::new(), rows: design.rows, width: 0 }, rows);
+    for class in &mut out.classes {
+        let share = class.weight / design.rows as f64;
+        class.mean.splice(..0, columns.iter().map(|column| column.mean));
+        class.deviation.splice(..0, columns.iter().map(|column| column.deviation * share));
+    }
+    (out.low, out.high) = columns.iter().map(|column| (column.low, column.high)).unzip();
+    out.bad_values = vec![0; columns.len()];
+    Some(out)
+}
+
+struct Seen {
+    mean: f64,
+    deviation: f64,
+    low: f64,
+    high: f64,
+}
+
+/// Sums of differences from the first value. That is at most √rows deviations from the mean, so of the variance's sixteen digits no more
+/// are lost than the number of rows has.
+struct Sweep<'a, T>(&'a [T]);
+
+impl<T: Number> Kernel for Sweep<'_, T> {
+    type Output = Option<Seen>;
+
+    #[inline(always)]
+    fn run<V: Vector>(self) -> Option<Seen> {
+        let (first, (blocks, tail)) = (*self.0.first()?, self.0.as_chunks::<LANES>());
+        let mut last = [first; LANES];
+        last[..tail.len()].copy_from_slice(tail);
+        let pivot = V::splat(first.number());
+        let mut parts = [[V::splat(0.0), V::splat(0.0), pivot, pivot]; MOST_PARTS];
+        for blocks in [blocks, &[last]] {
+            for block in blocks {
+                prefetch_far(block.as_ptr().wrapping_add(AHEAD));
+                for part in 0..V::PARTS {
+                    let (x, [sum, squares, low, high]) = (T::load::<V>(block, part), parts[part]);
+                    let d = x.minus(pivot);
+                    parts[part] =
+                        [sum.plus(d), squares.plus(d.times(d)), V::if_less(x, low, x, low), V::if_less(high, x, x, high)];
+                }
+            }
+        }
+        let mut lanes = [[0.0; LANES]; 4];
+        for part in 0..V::PARTS {
+            for what in 0..lanes.len() {
+                parts[part][what].store(&mut lanes[what], part);
+            }
+        }
+        let ([sums, squares, low, high], rows) = (lanes, self.0.len() as f64);
+        let (sum, squares) = (lane_sum(&sums), lane_sum(&squares));
+        squares.is_finite().then(|| Seen {
+            mean: first.number() + sum / rows,
+            deviation: not_below_zero(squares - sum * (sum / rows)),
+            low: low.into_iter().fold(f64::INFINITY, smaller),
+            high: high.into_iter().fold(f64::NEG_INFINITY, larger),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use crate::algorithm::Merge;
+    use crate::philox::Stream;
+
+    #[test]
+    fn both_classes_together_are_as_in_two_sweeps_and_the_same_at_every_level() {
+        let draw = |column| (0..1_003).map(move |row| Stream::new(1, "pooled", column, 0).uniform(row));
+        let narrow: Vec<f32> = draw(0).map(|u| 1e5 + u as f32).collect();
+        let (mut far, constant): (Vec<f64>, _) = (draw(1).collect(), vec![0.1; 1_003]);
+        far[0] = -1e6;
+        let target: Vec<f64> = draw(1).map(f64::round).collect();
+        let terms = vec![(0, Term::F32(&narrow)), (1, Term::F64(&far)), (2, Term::F64(&constant))];
+        let design = Design { terms, rows: 1_003, width: 3 };
+        let rows = Rows { target: &target, weight: None, offset: None, class_weight: None };
+        let (found, exact) = (pooled(Level::detect(), &design, rows).unwrap(), survey(Level::detect(), 2, false, &design, rows));
+        assert!(Level::available().into_iter().all(|level| pooled(level, &design, rows).unwrap() == found));
+        assert_eq!(Survey { classes: exact.classes.clone(), ..found.clone() }, exact);
+        let both = |Survey { mut classes, .. }| {
+            let second = classes.remove(1);
+            classes[0].merge(second);
+            [&classes[0].mean[..], &classes[0].deviation].concat()
+        };
+        assert!(both(found).into_iter().zip(both(exact)).all(|(a, b)| (a - b).abs() <= 1e-10 * b.abs()));
+
+        assert_eq!(pooled(Level::detect(), &design, Rows { weight: Some(&constant), ..rows }), None);
+        far[1_002] = f64::NAN;
+        assert_eq!(pooled(Level::detect(), &Design { terms: vec![(0, Term::F64(&far))], rows: 1_003, width: 1 }, rows), None);
+    }
+}
