@@ -353,11 +353,14 @@ impl Grouped {
     }
 
     /// `value` of every row, in the new order.
-    pub(crate) fn pick<T>(&self, rows: usize, value: impl Fn(usize) -> T) -> Vec<T> {
-        match &self.order {
-            None => (0..rows).map(value).collect(),
-            Some(order) => order.iter().map(|row| value(*row as usize)).collect(),
-        }
+    pub(crate) fn pick<T: Clone>(&self, rows: usize, value: impl Fn(usize) -> T) -> Vec<T> {
+        let Some(order) = &self.order else { return (0..rows).map(value).collect() };
+        // Folds that stand a second time are copied.
+        let (train, mut out) = (self.frame.segments[0], Vec::with_capacity(order.len()));
+        out.extend(order[..train].iter().map(|row| value(*row as usize)));
+        out.extend_from_within(..self.frame.folds.last().map_or(0, |last| train - last));
+        out.extend(order[out.len()..].iter().map(|row| value(*row as usize)));
+        out
     }
 
     /// Values in the new order.
@@ -429,6 +432,7 @@ mod tests {
         assert_eq!(grouped.order, Some(vec![2, 5, 0, 3, 2, 5, 0, 4, 1]));
         assert_eq!(grouped.frame, Frame { segments: [4, 1, 1], folds: vec![2, 1, 1] });
         assert_eq!(grouped.frame.stored(), 9);
+        assert_eq!(Some(grouped.pick(6, |row| row as u32)), grouped.order);
     }
 
     #[test]

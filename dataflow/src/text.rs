@@ -281,6 +281,9 @@ impl Seen {
 /// What Windows programs put before text.
 const BOM: &[u8] = b"\xef\xbb\xbf";
 
+/// Fields of a batch at most: the decoder clears 16 bytes for each before it has read any.
+const BATCH_FIELDS: usize = 1 << 20;
+
 /// Cuts text into fields; `header` says whether it begins with the names of its columns.
 fn decoder(names: &[String], options: &CsvOptions, header: bool) -> Decoder {
     let field = |name: &String| Field::new(name, DataType::Utf8, true);
@@ -289,7 +292,7 @@ fn decoder(names: &[String], options: &CsvOptions, header: bool) -> Decoder {
         .with_delimiter(options.delimiter.map_or(b',', |delimiter| delimiter as u8))
         .with_quote(options.quote.map_or(b'"', |quote| quote as u8))
         .with_header(header)
-        .with_batch_size(BATCH_ROWS);
+        .with_batch_size((BATCH_FIELDS / names.len().max(1)).clamp(1, BATCH_ROWS));
     if let Some(escape) = options.escape {
         decoder = decoder.with_escape(escape as u8);
     }

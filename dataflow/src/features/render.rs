@@ -24,7 +24,9 @@ pub(crate) fn each_text<'a>(array: &'a ArrayRef, ty: Type, mut each: impl FnMut(
     macro_rules! integers {
         ($t:ty) => {
             for (i, v) in array.as_primitive::<$t>().iter().enumerate() {
-                each(i, v.map(|v| Cow::Owned(v.to_string())));
+                // Classes are mostly single digits.
+                let digit = |v: i128| usize::try_from(v).ok().and_then(|at| "0123456789".get(at..)?.get(..1));
+                each(i, v.map(|v| digit(v.into()).map_or_else(|| Cow::Owned(v.to_string()), Cow::Borrowed)));
             }
         };
     }

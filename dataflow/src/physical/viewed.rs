@@ -1,7 +1,6 @@
 //! Text that a filter compares with constants is read from Parquet as views into its pages and dictionaries: no bytes are copied for
 //! rows that the filter turns away. Above the filter it is the text that was planned.
 
-use std::any::Any;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
@@ -48,8 +47,7 @@ pub(super) fn viewed(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Exe
 
 /// A scan of Parquet that gives columns as they are and under their names.
 fn plain_scan(node: &dyn ExecutionPlan) -> Option<(&FileScanConfig, &ParquetSource)> {
-    let source: &dyn Any = node.downcast_ref::<DataSourceExec>()?.data_source().as_ref();
-    let config = source.downcast_ref::<FileScanConfig>()?;
+    let config = crate::scan::rows::config(node)?;
     let source = config.file_source().downcast_ref::<ParquetSource>()?;
     let mut columns = source.projection()?.iter();
     let is_plain = columns.all(|given| given.expr.downcast_ref::<Column>().is_some_and(|column| column.name() == given.alias));

@@ -138,7 +138,8 @@ pub fn arrived(node: &dyn ExecutionPlan, format: Format) -> Result<Arc<dyn Execu
     over(config, &RowSource::try_new(format, source.table_schema().clone())?, projection)
 }
 
-fn config(node: &dyn ExecutionPlan) -> Option<&FileScanConfig> {
+/// What a node scans, if it scans files.
+pub(crate) fn config(node: &dyn ExecutionPlan) -> Option<&FileScanConfig> {
     let source: &dyn Any = node.downcast_ref::<DataSourceExec>()?.data_source().as_ref();
     source.downcast_ref()
 }
