@@ -13,8 +13,9 @@ const WORK_MOST: u64 = 256 << 20;
 
 /// Part of a process's memory that its program takes: a fifth.
 const PROGRAM_SHARE: u64 = 5;
-/// Most of it: code, threads, buffers and what the allocator holds back do not grow with the data.
-const PROGRAM_MOST: u64 = 96 << 20;
+/// Most of it. Code, threads and buffers take some 90 MiB; the rest is for what the allocator holds back, which is more where there is
+/// more memory.
+const PROGRAM_MOST: u64 = 256 << 20;
 
 /// The budget; cheap to clone.
 #[derive(Debug, Clone)]
@@ -253,7 +254,7 @@ mod tests {
     #[test]
     fn a_process_needs_memory_for_itself() {
         assert_eq!(MemoryBudget::of_process(100).limit(), 80);
-        assert_eq!(MemoryBudget::of_process(1 << 30).limit(), (1024 - 96) << 20);
+        assert_eq!(MemoryBudget::of_process(2 << 30).limit(), (2048 - 256) << 20);
     }
 
     #[test]

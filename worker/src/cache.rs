@@ -273,6 +273,13 @@ impl ShardCache {
         }
     }
 
+    /// Gives back what the allocator holds of work that has ended, if memory is scarce: the next work has buffers of other sizes.
+    pub fn settle(&self) {
+        if self.inner.budget.kept() > self.inner.budget.limit() / 2 {
+            give_back();
+        }
+    }
+
     /// Bytes in memory and on disk.
     pub fn sizes(&self) -> (u64, u64) {
         let spilled = |entry: &Entry| if let Entry::Spilled(spilled) = entry { spilled.bytes() } else { 0 };

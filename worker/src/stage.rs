@@ -111,6 +111,7 @@ impl StageRunner {
     /// Opens a work document: plans its SQL, compiles its expressions, builds its program.
     pub async fn open(work: Work, bench: Bench) -> Result<Self, Fault> {
         let bench = Bench { stores: bench.stores.metered(), ..bench };
+        bench.cache.settle();
         let (leaves, kind) = match work {
             Work::Count { dataset } => {
                 let units = dataset.units();
@@ -211,6 +212,9 @@ impl StageRunner {
             let pieces = pieces(&shards, &steps.boundaries, self.bench.threads);
             reads.extend(pieces.into_iter().map(|piece| (Arc::clone(&encoder), piece)));
         }
+        if reads.is_empty() {
+            return Ok(());
+        }
         let start = |(encoder, piece): (Arc<OnceCell<Encoder>>, Range<u32>)| {
             let (runner, first) = (Arc::clone(self), piece.start);
             let task = self.bench.reading.spawn(async move { runner.read(&encoder, piece).await });
@@ -224,6 +228,7 @@ impl StageRunner {
         while let Some(result) = running.next().await {
             result?;
         }
+        self.bench.cache.settle();
         Ok(())
     }
 
