@@ -204,7 +204,7 @@ fn training(result: &Value) -> Option<String> {
 }
 
 fn time(result: &Value) -> Option<String> {
-    let phase = |phase: &Value| Some((text(phase, "name")?.to_owned(), phase["seconds"].as_f64()?));
+    let phase = |phase: &Value| Some((text(phase, "name")?.to_owned(), (phase["seconds"].as_f64()? * 1e3).ceil() / 1e3));
     let phases: Vec<(String, f64)> = list(result, "phases").iter().filter_map(phase).collect();
     charts_of([figure("Seconds by phase", bars(&phases))])
 }
@@ -225,10 +225,7 @@ fn origin(result: &Value) -> Option<String> {
         ("trigger", text(result, "trigger").map(str::to_owned)),
         ("hash of the model", text(model, "sha256").map(str::to_owned)),
         ("hash of the data", text(result, "data").map(str::to_owned)),
-        (
-            "parameters",
-            result.get("params").filter(|params| params.as_object().is_some_and(|map| !map.is_empty())).map(Value::to_string),
-        ),
+        ("parameters", recipe::parameters(&result["params"])),
     ];
     let row = |(name, value): (&str, Option<String>)| {
         value.map(|value| vec![name.to_owned(), format!("<code>{}</code>", plain(value))])
@@ -264,5 +261,16 @@ mod tests {
         }
         assert!(!page.contains("http://") || page.matches("http://").count() == page.matches("http://www.w3.org").count());
         assert!(super::page(&json!({})).contains("<h1>job</h1>"));
+    }
+
+    #[test]
+    fn rows_add_up_and_nothing_reads_like_a_program() {
+        let page = page(&json!({
+            "recipe": {"target": "y"}, "rows": {"prepared": 1000, "train": 600, "test": 277},
+            "params": {"data": {"text": "here"}, "leak": {"bool": false}}, "phases": [{"name": "plan", "seconds": 4.2e-4}],
+        }));
+        for part in ["left out", ">123<", "data: here; leak: false", "0.001"] {
+            assert!(page.contains(part), "{part}: {page}");
+        }
     }
 }

@@ -10,12 +10,15 @@ pub fn data(result: &Value) -> Option<String> {
     let recipe = result.get("recipe")?;
     let said = ["tables", "target", "split"].into_iter().filter(|key| !recipe[*key].is_null());
     let facts: Vec<Vec<String>> = said.map(|key| vec![key.to_owned(), plain(written(&recipe[key]))]).collect();
-    let all = result["rows"]["prepared"].as_u64()?.max(1) as f64;
-    let segment = |name: &str| {
-        let rows = result["rows"][name].as_u64()?;
-        Some(vec![name.to_owned(), format::count(rows), format::percent(rows as f64 / all)])
-    };
-    let segments: Vec<Vec<String>> = ["prepared", "train", "validation", "test"].into_iter().filter_map(segment).collect();
+    let all = result["rows"]["prepared"].as_u64()?;
+    let counted = |name| Some((name, result["rows"][name].as_u64()?));
+    let used: Vec<(&str, u64)> = ["train", "validation", "test"].into_iter().filter_map(counted).collect();
+    // As those in the gap of a split by time.
+    let rest = all.saturating_sub(used.iter().map(|(_, rows)| rows).sum());
+    let rest = (rest > 0 && counted("train").is_some()).then_some(("left out", rest));
+    let row =
+        |(name, rows): (&str, u64)| vec![name.to_owned(), format::count(rows), format::percent(rows as f64 / all.max(1) as f64)];
+    let segments: Vec<Vec<String>> = [("prepared", all)].into_iter().chain(used).chain(rest).map(row).collect();
     let segments = table(&[("", false), ("rows", true), ("share", true)], &segments)?;
     Some(table(&[("", false), ("", false)], &facts)? + &segments)
 }
@@ -25,6 +28,15 @@ pub fn steps(result: &Value) -> Option<String> {
         vec![plain(text(step, "name").unwrap_or_default()), format!("<code>{}</code>", plain(written(&step["arguments"])))]
     };
     table(&[("step", false), ("with", false)], &list(&result["recipe"], "steps").iter().map(row).collect::<Vec<_>>())
+}
+
+/// The parameters of a run, each of which is its value under the name of its type.
+pub fn parameters(params: &Value) -> Option<String> {
+    let of = |(name, typed): (&String, &Value)| {
+        let value = typed.as_object().and_then(|typed| typed.values().next()).unwrap_or(typed);
+        format!("{name}: {}", written(value))
+    };
+    Some(params.as_object()?.iter().map(of).collect::<Vec<_>>().join("; ")).filter(|said| !said.is_empty())
 }
 
 /// A value without the marks of JSON.
