@@ -4,13 +4,14 @@
     python measure.py PROGRAM penalties [ROWS]     5 folds x 20 penalties of a logistic regression
     python measure.py PROGRAM trees [ROWS]         30 trials of boosted trees by validation rows
 
-Prints CPU seconds of all processes, wall time and the AUC of the same test rows, from Parquet to the winner trained again. All
-run on one thread, where they waste least.
+Prints CPU seconds of all processes and wall time from Parquet to the winner trained again, and its AUC of the same test rows, which
+is not timed. All run on one thread, where they waste least, unless a line says otherwise.
 """
 
 import json
 import os
 import pathlib
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -30,6 +31,8 @@ from sklearn.preprocessing import StandardScaler
 from threadpoolctl import threadpool_limits
 
 Rows = tuple[np.ndarray, np.ndarray]
+# A model that has been found; it gives its test AUC.
+Found = Callable[[], float]
 TRIALS = 30
 # Our name, LightGBM's, and the ends of a logarithmic range.
 SPACE: list[tuple[str, str, Any, Any]] = [
@@ -45,9 +48,12 @@ def read(name: str) -> Rows:
     return np.column_stack(table.drop_columns("label").columns), table["label"].to_numpy()
 
 
-def ours(program: str, **sections: Any) -> float:
-    """Trains on the one table, and measures on the other."""
+def tested(score: Callable[[np.ndarray], np.ndarray]) -> float:
+    x, y = read("test")
+    return float(roc_auc_score(y, score(x)))
 
+
+def ours(program: str, **sections: Any) -> Found:
     def run(job: dict[str, Any]) -> Any:
         pathlib.Path("job.json").write_text(json.dumps({"version": 1, "name": "bench", **job}))
         return json.loads(
@@ -55,18 +61,20 @@ def ours(program: str, **sections: Any) -> float:
         )
 
     trained = run({"tables": {"rows": "train.parquet"}, "columns": {"target": "label"}, **sections})
-    return float(run({"model": trained["job"], "tables": {"rows": "test.parquet"}})["metrics"]["test"]["auc"])
+    test = {"model": trained["job"], "tables": {"rows": "test.parquet"}, "evaluate": {"metrics": ["auc"]}}
+    return lambda: float(run(test)["metrics"]["test"]["auc"])
 
 
-def with_sklearn(inverses: np.ndarray, tolerance: float) -> float:
+def with_sklearn(inverses: np.ndarray, tolerance: float, threads: int = 1) -> Found:
     search = LogisticRegressionCV(
         Cs=inverses, cv=5, scoring="neg_log_loss", tol=tolerance, l1_ratios=(0,), use_legacy_attributes=False
     )
-    model, (x, y) = make_pipeline(StandardScaler(), search).fit(*read("train")), read("test")
-    return float(roc_auc_score(y, model.predict_proba(x)[:, 1]))
+    with threadpool_limits(threads):
+        model = make_pipeline(StandardScaler(), search).fit(*read("train"))
+    return partial(tested, model.decision_function)
 
 
-def with_optuna() -> float:
+def with_optuna() -> Found:
     x, y = read("train")
     held_out = np.arange(len(y)) % 5 == 0
     fixed = {"objective": "binary", "num_threads": 1, "verbose": -1, "feature_pre_filter": False}
@@ -82,27 +90,37 @@ def with_optuna() -> float:
     optuna.logging.set_verbosity(optuna.logging.WARNING)
     study = optuna.create_study(sampler=optuna.samplers.TPESampler(seed=0))
     study.optimize(loss, n_trials=TRIALS)
-    model, test = lightgbm.train(fixed | study.best_params, lightgbm.Dataset(x, y)), read("test")
-    return float(roc_auc_score(test[1], model.predict(test[0], num_threads=1)))
+    model = lightgbm.train(fixed | study.best_params, lightgbm.Dataset(x, y))
+    return partial(tested, partial(model.predict, num_threads=1))
 
 
-def measure(name: str, work: Callable[[], float]) -> None:
-    cpu, began = sum(os.times()[:4]), time.monotonic()
-    auc = work()
-    print(
-        f"{name:28} {sum(os.times()[:4]) - cpu:7.1f} CPU s {time.monotonic() - began:7.1f} s   AUC {auc:.5f}",
-        flush=True,
-    )
+def measure(works: dict[str, Callable[[], Found]], rounds: int = 1) -> None:
+    """Runs all in turn, and prints the medians of their rounds."""
+    runs: dict[str, list[tuple[float, float]]] = {name: [] for name in works}
+    for name in list(works) * rounds:
+        cpu, began = sum(os.times()[:4]), time.monotonic()
+        found = works[name]()
+        runs[name].append((sum(os.times()[:4]) - cpu, time.monotonic() - began))
+        if len(runs[name]) == rounds:
+            cpus, walls = zip(*runs[name], strict=True)
+            times = f"{statistics.median(cpus):7.2f} CPU s ({min(cpus):.2f} to {max(cpus):.2f}) {statistics.median(walls):7.1f} s"
+            print(f"{name:28} {times}   AUC {found():.5f}", flush=True)
 
 
 def penalties(program: str, rows: int) -> None:
     """scikit-learn's own grid of C, which is 1 / (l2 x rows of a fit)."""
     inverses, train = np.logspace(-4, 4, 20), {"algorithm": "logistic_regression"}
     tune = {"folds": 5, "metric": "log_loss", "space": {"train.l2": list(1 / (inverses * 0.8 * rows))}}
-    measure("one job", partial(ours, program, train=train))
-    measure("search", partial(ours, program, train=train, tune=tune))
-    for tolerance in (1e-4, 1e-8):
-        measure(f"scikit-learn, tol={tolerance}", partial(with_sklearn, inverses, tolerance))
+    # scikit-learn ranks no training rows.
+    job = partial(ours, program, train=train, evaluate={"metrics": ["log_loss"]})
+    works: dict[str, Callable[[], Found]] = {
+        "one job": job,
+        "search": partial(job, tune=tune),
+        "scikit-learn": partial(with_sklearn, inverses, 1e-4),
+        "scikit-learn, all cores": partial(with_sklearn, inverses, 1e-4, os.cpu_count() or 1),
+    }
+    measure(works, rounds=3)
+    measure({"scikit-learn, tol=1e-8": partial(with_sklearn, inverses, 1e-8)})
 
 
 def trees(program: str, _rows: int) -> None:
@@ -113,8 +131,8 @@ def trees(program: str, _rows: int) -> None:
     }
     for search in ("tpe", "halving"):
         tune = {"search": search, "trials": TRIALS, "metric": "log_loss", "space": space}
-        measure(search, partial(ours, program, tune=tune, **sections))
-    measure("Optuna and LightGBM", with_optuna)
+        measure({search: partial(ours, program, tune=tune, **sections)})
+    measure({"Optuna and LightGBM": with_optuna})
 
 
 def main() -> None:
