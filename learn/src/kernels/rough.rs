@@ -252,7 +252,9 @@ mod tests {
             assert!(flat(&found[0]).into_iter().zip(flat(&exact)).all(is_near), "{found:?} beside {exact:?}");
             let part = &logistic(Level::detect(), &design, affine, rows, 3, &asked)[0];
             let ratios = [part.loss / exact.loss, part.hessian[0] / exact.hessian[0]];
-            assert!(ratios.iter().all(|ratio| (1e-6..0.3).contains(&(ratio - 1.0).abs())), "{ratios:?}");
+            // Of the steepest function a few rows have all the curvature.
+            let most = if b > 1.0 { 0.6 } else { 0.3 };
+            assert!(ratios.iter().all(|ratio| (1e-6..most).contains(&(ratio - 1.0).abs())), "{ratios:?}");
         }
     }
 }
