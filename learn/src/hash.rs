@@ -51,6 +51,7 @@ impl ValueHasher {
     }
 
     /// A null of any type.
+    #[inline]
     pub fn null(&mut self) {
         self.buffer.push(tag::NULL);
     }
@@ -61,43 +62,46 @@ impl ValueHasher {
     }
 
     /// A signed integer of any width.
+    #[inline]
     pub fn i64(&mut self, value: i64) {
-        self.fixed(tag::INTEGER, &value.to_le_bytes());
+        self.word(tag::INTEGER, value.to_le_bytes());
     }
 
     /// An unsigned integer of any width; the same as the signed one where that can hold it.
     pub fn u64(&mut self, value: u64) {
         match i64::try_from(value) {
             Ok(signed) => self.i64(signed),
-            Err(_) => self.fixed(tag::UNSIGNED, &value.to_le_bytes()),
+            Err(_) => self.word(tag::UNSIGNED, value.to_le_bytes()),
         }
     }
 
     /// A float of any width: [`canonical_f64`], by its bits.
     #[inline]
     pub fn f64(&mut self, value: f64) {
-        self.fixed(tag::FLOAT, &canonical_f64(value).to_bits().to_le_bytes());
+        self.word(tag::FLOAT, canonical_f64(value).to_bits().to_le_bytes());
     }
 
     /// Text or binary of any type: length as u64, then the bytes.
     pub fn bytes(&mut self, value: &[u8]) {
-        self.fixed(tag::BYTES, &(value.len() as u64).to_le_bytes());
+        self.word(tag::BYTES, (value.len() as u64).to_le_bytes());
         self.buffer.extend_from_slice(value);
     }
 
     /// A timestamp of any unit and zone, as nanoseconds since 1970 in UTC.
+    #[inline]
     pub fn timestamp_ns(&mut self, value: i64) {
-        self.fixed(tag::TIMESTAMP, &value.to_le_bytes());
+        self.word(tag::TIMESTAMP, value.to_le_bytes());
     }
 
     /// A date, as days since 1970.
+    #[inline]
     pub fn date(&mut self, days: i64) {
-        self.fixed(tag::DATE, &days.to_le_bytes());
+        self.word(tag::DATE, days.to_le_bytes());
     }
 
     /// A decimal `unscaled · 10^−scale`. The scale belongs to the type: 1.5 and 1.50 differ.
     pub fn decimal(&mut self, unscaled: i128, scale: i8) {
-        self.fixed(tag::DECIMAL, &scale.to_le_bytes());
+        self.buffer.extend_from_slice(&[tag::DECIMAL, scale as u8]);
         self.buffer.extend_from_slice(&unscaled.to_le_bytes());
     }
 
@@ -108,6 +112,7 @@ impl ValueHasher {
     }
 
     /// Forgets the values and keeps the memory.
+    #[inline]
     pub fn clear(&mut self) {
         self.buffer.clear();
     }
@@ -121,9 +126,10 @@ impl ValueHasher {
     }
 
     #[inline]
-    fn fixed(&mut self, tag: u8, bytes: &[u8]) {
-        self.buffer.push(tag);
-        self.buffer.extend_from_slice(bytes);
+    fn word(&mut self, tag: u8, bytes: [u8; 8]) {
+        let mut all = [tag; 9];
+        all[1..].copy_from_slice(&bytes);
+        self.buffer.extend_from_slice(&all);
     }
 }
 

@@ -22,10 +22,12 @@ mod column;
 mod exact;
 mod limbs;
 mod number;
+mod running;
 mod sums;
 mod wide;
 
 pub use bytes::StateError;
 pub use column::{add_column, add_products};
 pub use exact::Exact;
+pub use running::Running;
 pub use sums::{Fit, Of, Pair, Spread, Sums, Total};

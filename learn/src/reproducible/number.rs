@@ -244,6 +244,7 @@ impl Leading {
     }
 
     /// The nearest f64, ties to even; infinite where that is beyond the largest.
+    #[inline]
     pub fn nearest(self) -> f64 {
         let sign = u64::from(self.negative) << 63;
         let top = self.exponent + 63;
@@ -262,11 +263,12 @@ impl Leading {
     }
 
     /// All but the lowest bits, rounded to the nearest, ties to even. `dropped` is 1 to 64.
+    #[inline]
     fn kept(self, dropped: u32) -> u64 {
         let bits = u128::from(self.bits);
         let (kept, rest) = ((bits >> dropped) as u64, bits & ((1 << dropped) - 1));
         let half = 1u128 << (dropped - 1);
-        let up = rest > half || rest == half && (self.more || kept & 1 == 1);
+        let up = (rest > half) | (rest == half) & (self.more | (kept & 1 == 1));
         kept + u64::from(up)
     }
 
