@@ -140,6 +140,11 @@ pub(crate) fn ordered(x: f64) -> i64 {
     flip64(x.to_bits() as i64)
 }
 
+/// The float that [`ordered`] made an integer of.
+pub(crate) fn of_ordered(key: i64) -> f64 {
+    f64::from_bits(flip64(key) as u64)
+}
+
 /// Bits of a float as an integer in the order of IEEE 754's `totalOrder`, and back.
 fn flip64(bits: i64) -> i64 {
     bits ^ (((bits >> 63) as u64) >> 1) as i64

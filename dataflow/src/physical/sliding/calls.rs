@@ -27,11 +27,11 @@ pub(super) struct Call {
     pub(super) argument: Arc<dyn PhysicalExpr>,
     /// Which of the frames.
     pub(super) frame: usize,
-    function: Function,
+    pub(super) function: Function,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Function {
+pub(super) enum Function {
     Count,
     /// Of values, equal ones once.
     Distinct,
@@ -395,22 +395,28 @@ impl Keys {
     }
 
     fn of(column: &ArrayRef) -> Result<Self> {
-        let whole = match column.data_type() {
-            DataType::Float64 => {
-                return Ok(Keys::Numbers(column.as_primitive::<Float64Type>().values().iter().map(|x| ordered(*x)).collect()));
-            }
-            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Timestamp(..) => {
-                cast(column, &DataType::Int64)?
-            }
-            DataType::Date32 => cast(&cast(column, &DataType::Int32)?, &DataType::Int64)?,
-            kind => {
-                let rows = RowConverter::new(vec![SortField::new(kind.clone())])?;
-                return Ok(Keys::Rows(rows.convert_columns(std::slice::from_ref(column))?));
-            }
-        };
-        match whole.as_primitive_opt::<Int64Type>() {
-            Some(whole) => Ok(Keys::Numbers(whole.values().to_vec())),
-            None => internal_err!("whole numbers became {}", whole.data_type()),
+        if let Some(numbers) = numbers(column)? {
+            return Ok(Keys::Numbers(numbers));
         }
+        let rows = RowConverter::new(vec![SortField::new(column.data_type().clone())])?;
+        Ok(Keys::Rows(rows.convert_columns(std::slice::from_ref(column))?))
+    }
+}
+
+/// Whole numbers in the order of the values, where there are such.
+pub(super) fn numbers(column: &ArrayRef) -> Result<Option<Vec<i64>>> {
+    let whole = match column.data_type() {
+        DataType::Float64 => {
+            return Ok(Some(column.as_primitive::<Float64Type>().values().iter().map(|x| ordered(*x)).collect()));
+        }
+        DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Timestamp(..) => {
+            cast(column, &DataType::Int64)?
+        }
+        DataType::Date32 => cast(&cast(column, &DataType::Int32)?, &DataType::Int64)?,
+        _ => return Ok(None),
+    };
+    match whole.as_primitive_opt::<Int64Type>() {
+        Some(whole) => Ok(Some(whole.values().to_vec())),
+        None => internal_err!("whole numbers became {}", whole.data_type()),
     }
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
+use arrow::buffer::ScalarBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type, Schema, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
@@ -41,15 +42,15 @@ impl Order {
         let whole = whole.as_primitive::<Int64Type>();
         let nowhere = self.nowhere();
         let at = match whole.null_count() {
-            0 => whole.values().to_vec(),
+            0 => whole.values().clone(),
             _ => whole.iter().map(|at| at.unwrap_or(nowhere)).collect(),
         };
         Ok(Places { at, nowhere })
     }
 
-    /// Places that are known.
-    pub(super) fn at(&self, at: Vec<i64>) -> Places {
-        Places { at, nowhere: self.nowhere() }
+    /// The place so far before another.
+    pub(super) fn before(&self, at: i64, by: i64) -> i64 {
+        before(at, by, self.nowhere())
     }
 
     fn nowhere(&self) -> i64 {
@@ -92,16 +93,19 @@ impl Order {
 
 /// Rows on the axis, ascending within a partition.
 pub(super) struct Places {
-    pub(super) at: Vec<i64>,
+    pub(super) at: ScalarBuffer<i64>,
     /// Where rows without a place stand: all at one, whatever the distance.
     nowhere: i64,
 }
 
 impl Places {
     fn before(&self, row: usize, by: i64) -> i64 {
-        let at = self.at[row];
-        if at == self.nowhere { at } else { at.saturating_sub(by) }
+        before(self.at[row], by, self.nowhere)
     }
+}
+
+fn before(at: i64, by: i64, nowhere: i64) -> i64 {
+    if at == nowhere { at } else { at.saturating_sub(by) }
 }
 
 /// Which rows count for a row: from `start` before it, the partition's first if absent, to `end` before it.
@@ -110,7 +114,7 @@ pub(super) struct Frame {
     /// Distances are numbers of rows.
     pub(super) by_rows: bool,
     pub(super) start: Option<i64>,
-    end: i64,
+    pub(super) end: i64,
 }
 
 impl Frame {

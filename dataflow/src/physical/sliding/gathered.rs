@@ -1,34 +1,37 @@
-//! Rows in no order, found again by entity: keys are hashed and counted, and only the times of each entity are sorted. Of rows that are not
-//! marked nothing is moved but the arguments of functions.
+//! Rows in no order, held as they came and counted by entity. When all are there they become marked rows, which ask, and events, of which nothing is kept but
+//! the arguments of functions. A row may be both.
 
-use std::ops::Range;
+use std::hint::select_unpredictable;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
-use arrow::buffer::BooleanBuffer;
-use arrow::compute::{SortColumn, concat, concat_batches, filter_record_batch, lexsort_to_indices, take_arrays};
+use arrow::array::{Array, ArrayRef, AsArray, Int8Array, RecordBatch};
+use arrow::buffer::{BooleanBuffer, ScalarBuffer};
+use arrow::compute::{SortColumn, concat_batches, filter_record_batch, lexsort_to_indices};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Result;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::memory_pool::MemoryReservation;
-use datafusion::logical_expr::EmitTo;
 use datafusion::physical_expr::{LexOrdering, PhysicalExpr};
-use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion::physical_plan::aggregates::order::GroupOrdering;
 
-use super::frames::{Block, Order, Span};
+use super::calls::Function;
+use super::entities::Entities;
+use super::frames::Order;
+use super::piles::{Dealt, MOST_PILES, MOST_SEATS, Seat, joined};
+use super::sweep::{Asking, Sweep};
 use super::{SlidingExec, Windows};
 
 /// Bytes that are held, at most: rows and the bytes of texts are counted in 32 bits.
 const MOST_BYTES: usize = 2 << 30;
 /// Marked rows of one entity, at most: they are given as one batch.
 const MOST_MARKED: u32 = 16_384;
-/// Times that a value may be held while columns are put together.
+/// Bytes that a row takes beside its columns and arguments while it waits for its turn, and an entity.
+const ROW_BYTES: usize = 16;
+const ENTITY_BYTES: usize = 32;
+/// Times that a value is held while it is worked on: one of a marked row, and one of the pile whose turn it is.
 const COPIES: usize = 3;
-/// Bytes that finding a row again takes, and an entity.
-const ROW_BYTES: usize = 32;
-/// In place of the number of a marked row.
-const UNMARKED: u32 = u32::MAX;
+/// Bytes that such a row takes beside.
+const WORK_BYTES: usize = 64;
 
 /// Windows by time over entities, for marked rows.
 #[derive(Debug)]
@@ -39,12 +42,12 @@ pub(super) struct Shape {
     pub(super) input: SchemaRef,
     pub(super) output: SchemaRef,
     keys: SchemaRef,
-    order: Order,
+    pub(super) order: Order,
     flag: usize,
     /// Each argument once.
     arguments: Vec<Arc<dyn PhysicalExpr>>,
     /// Which of them each call reads.
-    reads: Vec<usize>,
+    pub(super) reads: Vec<usize>,
 }
 
 impl Shape {
@@ -79,6 +82,32 @@ impl Shape {
         let flags = rows.column(self.flag).as_boolean();
         flags.nulls().map_or_else(|| flags.values().clone(), |nulls| flags.values() & nulls.inner())
     }
+
+    /// The places of rows in time.
+    fn times(&self, rows: &RecordBatch) -> Result<ScalarBuffer<i64>> {
+        Ok(self.order.places(&evaluated(&self.order.expr, rows)?)?.at)
+    }
+
+    /// The times that frames of some rows reach; absent without rows.
+    fn reach(&self, asking: &[Asking]) -> Option<RangeInclusive<i64>> {
+        let times = || asking.iter().map(|row| row.at);
+        let (first, last) = times().min().zip(times().max())?;
+        let starts = self.windows.frames.iter().map(|frame| frame.start.map_or(i64::MIN, |by| self.order.before(first, by)));
+        Some(starts.min()?..=last)
+    }
+
+    /// The arguments of some rows; of those that are only counted, just where they are null.
+    fn arguments(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
+        let argument = |(at, argument)| {
+            let column = evaluated(argument, rows)?;
+            let mut calls = self.windows.calls.iter().zip(&self.reads);
+            Ok(match calls.all(|(call, read)| *read != at || call.function == Function::Count) {
+                true => Arc::new(Int8Array::new(vec![0; column.len()].into(), column.logical_nulls())) as ArrayRef,
+                false => column,
+            })
+        };
+        self.arguments.iter().enumerate().map(argument).collect()
+    }
 }
 
 /// Whether hashes and sorts take the same values for equal.
@@ -97,33 +126,25 @@ struct Count {
     marked: u32,
 }
 
-/// A row among those of its entity.
-#[derive(Clone, Copy, Default)]
-struct Entry {
-    at: i64,
-    /// Its number among all rows.
-    row: u32,
-    /// Its number among the marked ones.
-    marked: u32,
-}
-
 /// The rows that have come.
 pub(super) struct Gathered {
     shape: Arc<Shape>,
     memory: MemoryReservation,
     /// What the rows take and will take.
     bytes: usize,
-    batches: Vec<RecordBatch>,
-    /// The entity of each row of each batch.
-    whose: Vec<Vec<u32>>,
-    keys: Box<dyn GroupValues>,
+    rows: usize,
+    /// Each with the entities of its rows.
+    batches: Vec<(RecordBatch, Vec<u32>)>,
+    /// For each column, the longest piece of it that held nothing but nulls.
+    blanks: Vec<Option<ArrayRef>>,
+    entities: Entities,
     counts: Vec<Count>,
 }
 
 impl Gathered {
     pub(super) fn new(shape: Arc<Shape>, memory: MemoryReservation) -> Result<Self> {
-        let keys = new_group_values(Arc::clone(&shape.keys), &GroupOrdering::None)?;
-        Ok(Self { shape, memory, bytes: 0, batches: Vec::new(), whose: Vec::new(), keys, counts: Vec::new() })
+        let (entities, blanks) = (Entities::new(Arc::clone(&shape.keys))?, vec![None; shape.input.fields().len()]);
+        Ok(Self { shape, memory, bytes: 0, rows: 0, batches: Vec::new(), blanks, entities, counts: Vec::new() })
     }
 
     /// Takes rows in. False if all must be sorted after all.
@@ -133,131 +154,128 @@ impl Gathered {
         }
         let shape = &self.shape;
         let keys = shape.sort.iter().take(shape.keys.fields().len()).map(|key| evaluated(&key.expr, &rows));
-        let mut whose: Vec<usize> = Vec::with_capacity(rows.num_rows());
-        self.keys.intern(&keys.collect::<Result<Vec<_>>>()?, &mut whose)?;
-        self.counts.resize(self.keys.len(), Count::default());
+        let whose = self.entities.numbers(&keys.collect::<Result<Vec<_>>>()?)?;
+        self.counts.resize(self.entities.len(), Count::default());
         for entity in &whose {
-            self.counts[*entity].rows += 1;
+            self.counts[*entity as usize].rows += 1;
         }
         let mut goes_on = shape.order.tells_apart(&evaluated(&shape.order.expr, &rows)?)?;
-        for row in shape.marks(&rows).set_indices() {
-            let count = &mut self.counts[whose[row]];
+        let marks = shape.marks(&rows);
+        for row in marks.set_indices() {
+            let count = &mut self.counts[whose[row] as usize];
             count.marked += 1;
             goes_on &= count.marked <= MOST_MARKED;
         }
-        let row_bytes = ROW_BYTES + shape.arguments.len() * size_of::<f64>();
-        self.bytes += COPIES * get_record_batch_memory_size(&rows) + rows.num_rows() * row_bytes;
-        self.whose.push(whose.iter().map(|entity| *entity as u32).collect());
-        self.batches.push(rows);
-        let bytes = self.bytes + self.keys.size() + self.counts.len() * ROW_BYTES;
-        Ok(goes_on && bytes <= MOST_BYTES && self.memory.try_resize(bytes).is_ok())
+        let (held, marked) = (get_record_batch_memory_size(&rows), marks.count_set_bits());
+        self.bytes += held + rows.num_rows() * (ROW_BYTES + shape.arguments.len() * size_of::<f64>());
+        self.bytes += marked * ((COPIES - 1) * held / rows.num_rows() + ROW_BYTES + ROW_BYTES / 2);
+        self.rows += rows.num_rows();
+        let rows = self.lean(&rows)?;
+        self.batches.push((rows, whose));
+        Ok(goes_on && self.reserve(0))
+    }
+
+    /// Whether there is memory for what has come, and so much more.
+    fn reserve(&mut self, more: usize) -> bool {
+        let bytes = self.bytes + self.entities.bytes() + self.counts.len() * ENTITY_BYTES + more;
+        bytes <= MOST_BYTES && self.memory.try_resize(bytes).is_ok()
+    }
+
+    /// Rows of a pile, about.
+    fn pile_rows(&self, step: usize) -> usize {
+        (2 * step).max(self.rows.div_ceil(MOST_PILES)).min(MOST_SEATS)
+    }
+
+    /// Whether the largest pile can be worked on, too, now that all rows have come. An entity is never cut.
+    pub(super) fn has_room(&mut self, step: usize) -> bool {
+        let asked = self.counts.iter().filter(|count| count.marked > 0);
+        let rows = asked.map(|count| count.rows as usize + self.pile_rows(step)).max().unwrap_or(0).min(self.rows);
+        self.reserve(rows * (COPIES * self.bytes / self.rows.max(1) + WORK_BYTES))
+    }
+
+    /// The same rows with columns of nulls that all batches share: each table of a timeline has those of all others.
+    fn lean(&mut self, rows: &RecordBatch) -> Result<RecordBatch> {
+        let shared = |(column, blank): (&ArrayRef, &mut Option<ArrayRef>)| match blank {
+            _ if column.null_count() < column.len() => Arc::clone(column),
+            Some(blank) if blank.len() >= column.len() => blank.slice(0, column.len()),
+            _ => Arc::clone(blank.insert(Arc::clone(column))),
+        };
+        Ok(RecordBatch::try_new(rows.schema(), rows.columns().iter().zip(&mut self.blanks).map(shared).collect())?)
     }
 
     /// The rows as they came; whoever takes them counts their memory.
     pub(super) fn given_up(self) -> Vec<RecordBatch> {
-        self.batches
+        self.batches.into_iter().map(|(rows, _)| rows).collect()
     }
 
-    /// The marked rows with their windows, in the order of the sort; about `step` rows are looked at for a batch.
-    pub(super) fn swept(mut self, step: usize) -> Result<Sweep> {
-        let (mut entities, mut entries, mut arguments) = (Vec::new(), Vec::new(), Vec::new());
-        if self.counts.iter().any(|count| count.marked > 0) {
-            (entities, entries) = self.placed()?;
-            for argument in &self.shape.arguments {
-                let parts = self.batches.iter().map(|rows| evaluated(argument, rows)).collect::<Result<Vec<_>>>()?;
-                arguments.push(concat(&parts.iter().map(|part| part.as_ref()).collect::<Vec<&dyn Array>>())?);
+    /// The marked rows with their windows, in the order of the sort; a batch is made of about twice `step` rows.
+    pub(super) fn swept(self, step: usize) -> Result<Sweep> {
+        let pile_rows = self.pile_rows(step);
+        let Self { shape, memory, batches, entities, counts, .. } = self;
+        let seats = seats(&shape, entities, &counts, pile_rows)?;
+        let (mut marked, mut asking) = (Vec::new(), Vec::new());
+        for (rows, whose) in &batches {
+            let (marks, at) = (shape.marks(rows), shape.times(rows)?);
+            let first = asking.len() as u32;
+            let asks = |(row, at_row): (u32, usize)| Asking { seat: seats[whose[at_row] as usize], at: at[at_row], row };
+            asking.extend((first..).zip(marks.set_indices()).map(asks));
+            if marks.count_set_bits() > 0 {
+                marked.push(filter_record_batch(rows, rows.column(shape.flag).as_boolean())?);
             }
         }
-        let Self { shape, memory, batches, .. } = self;
-        let marked = batches.into_iter().map(|rows| filter_record_batch(&rows, rows.column(shape.flag).as_boolean()));
-        let marked = concat_batches(&shape.input, &marked.collect::<Result<Vec<_>, _>>()?)?;
-        // What is done with the rows needs memory, too.
-        let columns: usize = arguments.iter().chain(marked.columns()).map(|column| column.get_array_memory_size()).sum();
-        memory.resize(memory.size().min(2 * columns + entries.len() * ROW_BYTES));
-        Ok(Sweep { shape, _memory: memory, step, entities: entities.into_iter(), entries, arguments, marked })
-    }
-
-    /// Where the entities with marked rows stand, in the order of their keys, and their rows.
-    fn placed(&mut self) -> Result<(Vec<Range<usize>>, Vec<Entry>)> {
-        let keys = self.keys.emit(EmitTo::All)?.into_iter().zip(self.shape.sort.iter());
-        let keys: Vec<SortColumn> = keys.map(|(values, key)| SortColumn { values, options: Some(key.options) }).collect();
-        let mut next: Vec<Option<u32>> = vec![None; self.counts.len()];
-        let (mut entities, mut end) = (Vec::new(), 0u32);
-        for entity in lexsort_to_indices(&keys, None)?.values().iter().map(|entity| *entity as usize) {
-            let count = self.counts[entity];
-            if count.marked > 0 {
-                next[entity] = Some(end);
-                entities.push(end as usize..(end + count.rows) as usize);
-                end += count.rows;
-            }
-        }
-        let mut entries = vec![Entry::default(); end as usize];
-        let (mut first, mut marked) = (0u32, 0u32);
-        for (rows, whose) in self.batches.iter().zip(std::mem::take(&mut self.whose)) {
-            let places = self.shape.order.places(&evaluated(&self.shape.order.expr, rows)?)?;
-            let marks = self.shape.marks(rows);
-            for (row, (entity, at)) in whose.into_iter().zip(places.at).enumerate() {
-                let Some(place) = &mut next[entity as usize] else { continue };
-                let is_marked = marks.value(row);
-                entries[*place as usize] =
-                    Entry { at, row: first + row as u32, marked: if is_marked { marked } else { UNMARKED } };
-                *place += 1;
-                marked += u32::from(is_marked);
-            }
-            first += rows.num_rows() as u32;
-        }
-        Ok((entities, entries))
+        asking.sort_by_key(|row| (row.seat, row.at));
+        let marked = concat_batches(&shape.input, &std::mem::take(&mut marked))?;
+        let runs = match shape.reach(&asking) {
+            Some(reach) => dealt(&shape, batches, (&seats, reach), 2 * pile_rows)?,
+            None => Vec::new(),
+        };
+        Ok(Sweep { shape, _memory: memory, runs, marked, asking: asking.into_iter() })
     }
 }
 
-/// Goes through the entities, some at a time.
-pub(super) struct Sweep {
-    shape: Arc<Shape>,
-    _memory: MemoryReservation,
-    step: usize,
-    /// Where those stand that are still to come, one behind the other.
-    entities: std::vec::IntoIter<Range<usize>>,
-    entries: Vec<Entry>,
-    /// Of all rows, as they came.
-    arguments: Vec<ArrayRef>,
-    marked: RecordBatch,
-}
-
-impl Iterator for Sweep {
-    type Item = Result<RecordBatch>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let first = self.entities.as_slice().first()?.start;
-        let (mut partitions, mut end) = (Vec::new(), first);
-        for entity in self.entities.by_ref() {
-            end = entity.end;
-            partitions.push(entity.start - first..end - first);
-            self.entries[entity].sort_unstable_by_key(|entry| entry.at);
-            if end - first >= self.step {
-                break;
+/// The seat of each entity that has marked rows, in piles of about `pile_rows` rows and in the order of the keys.
+fn seats(shape: &Shape, entities: Entities, counts: &[Count], pile_rows: usize) -> Result<Vec<Seat>> {
+    let mut seats = vec![Seat::NONE; counts.len()];
+    if counts.is_empty() {
+        return Ok(seats);
+    }
+    let keys = entities.keys()?.into_iter().zip(shape.sort.iter());
+    let keys: Vec<SortColumn> = keys.map(|(values, key)| SortColumn { values, options: Some(key.options) }).collect();
+    let (mut pile, mut number, mut rows) = (0, 0, 0);
+    for entity in lexsort_to_indices(&keys, None)?.values().iter().map(|entity| *entity as usize) {
+        if counts[entity].marked > 0 {
+            seats[entity] = Seat::new(pile, number);
+            (number, rows) = (number + 1, rows + counts[entity].rows as usize);
+            if rows >= pile_rows {
+                (pile, number, rows) = (pile + 1, 0, 0);
             }
         }
-        Some(self.batch(&self.entries[first..end], &partitions))
     }
+    Ok(seats)
 }
 
-impl Sweep {
-    /// The marked ones of the sorted rows of whole entities.
-    fn batch(&self, entries: &[Entry], partitions: &[Range<usize>]) -> Result<RecordBatch> {
-        let (shape, frames) = (&self.shape, &self.shape.windows.frames);
-        let places = shape.order.at(entries.iter().map(|entry| entry.at).collect());
-        let wanted = BooleanArray::new(BooleanBuffer::collect_bool(entries.len(), |row| entries[row].marked != UNMARKED), None);
-        let block =
-            Block { base: 0, partitions, began: 0, places: Some(&places), known: 0..entries.len(), wanted: Some(&wanted) };
-        let spans: Vec<Vec<Span>> = frames.iter().map(|frame| block.spans(*frame, &mut Span::default())).collect();
-        let rows = UInt32Array::from(entries.iter().map(|entry| entry.row).collect::<Vec<u32>>());
-        let marked = UInt32Array::from(wanted.values().set_indices().map(|row| entries[row].marked).collect::<Vec<u32>>());
-        let arguments = take_arrays(&self.arguments, &rows, None)?;
-        let mut columns = take_arrays(self.marked.columns(), &marked, None)?;
-        for (call, read) in shape.windows.calls.iter().zip(&shape.reads) {
-            let grows = frames[call.frame].start.is_none();
-            columns.push(call.values(&mut call.start(), &spans[call.frame], (&arguments[*read], 0), grows)?);
+/// The events that have a seat and are within reach, in runs of about `run_rows` rows. Batches go as they are dealt, and their memory is used again.
+fn dealt(
+    shape: &Shape,
+    batches: Vec<(RecordBatch, Vec<u32>)>,
+    (seats, reach): (&[Seat], RangeInclusive<i64>),
+    run_rows: usize,
+) -> Result<Vec<Dealt>> {
+    let (mut runs, mut own, mut at, mut arguments) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut batches, (first, last)) = (batches.into_iter().peekable(), reach.into_inner());
+    while let Some((rows, whose)) = batches.next() {
+        let times = shape.times(&rows)?;
+        let seat = |(entity, at): (&u32, &i64)| {
+            select_unpredictable((first <= *at) & (*at <= last), seats[*entity as usize], Seat::NONE)
+        };
+        own.extend(whose.iter().zip(times.iter()).map(seat));
+        at.extend_from_slice(&times);
+        arguments.push(shape.arguments(&rows)?);
+        if at.len() >= run_rows || batches.peek().is_none() {
+            runs.push(Dealt::new(&mut own, &at, &joined(&std::mem::take(&mut arguments))?)?);
+            own.clear();
+            at.clear();
         }
-        Ok(RecordBatch::try_new(Arc::clone(&shape.output), columns)?)
     }
+    Ok(runs)
 }

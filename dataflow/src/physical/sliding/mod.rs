@@ -3,9 +3,13 @@
 //! and sent; [`quick`](super::quick()) puts these in their place where a plan runs.
 
 mod calls;
+mod entities;
 mod frames;
 mod gathered;
+mod piles;
+mod spanned;
 mod stream;
+mod sweep;
 mod swept;
 #[cfg(test)]
 mod tests;

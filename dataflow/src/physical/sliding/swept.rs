@@ -86,7 +86,14 @@ async fn over(
             return sorted(gathered.given_up(), input, &shape, context);
         }
     }
-    let rows = gathered.swept(context.session_config().batch_size())?;
+    let step = context.session_config().batch_size();
+    if !gathered.has_room(step) {
+        let none = RecordBatchStreamAdapter::new(Arc::clone(&shape.input), stream::empty());
+        return sorted(gathered.given_up(), Box::pin(none), &shape, context);
+    }
+    // What it has read is not needed any more.
+    drop(input);
+    let rows = gathered.swept(step)?;
     Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&shape.output), stream::iter(rows))))
 }
 

@@ -221,11 +221,13 @@ async fn histories_are_swept_or_sorted_to_what_datafusion_gives() {
         // That of bench/history.
         ("by: k, windows: [7d, 30d, 90d], e: {count: true, sum: x, max: x}", vec![0, 1]),
         ("by: s, windows: [30d, all], e: {mean: [x, n], sum: n, distinct: k, last: n, since: true}", vec![4, 1]),
+        // Whole numbers and times, whose sums are all finite; no frame reaches all events.
+        ("by: k, windows: [12h, 3d], e: {count: true, mean: n, min: [n, t, x], max: [n, t, x], sum: n}", vec![0, 1]),
         ("by: [s, k], windows: [90d], e: {min: x, lag: {n: [1d]}}", vec![4, 0, 1]),
     ] {
         let (order, lines, _) = given(history(section).await, &by, 0).await;
         assert!(lines.len() > 220, "{section}");
-        for most_bytes in [usize::MAX, 100_000] {
+        for most_bytes in [usize::MAX, 50_000] {
             let ours = quick(history(section).await).unwrap();
             let shown = displayable(ours.as_ref()).indent(false).to_string();
             assert!(shown.contains("SweptExec") && shown.contains("ShiftedExec") && !shown.contains("SortExec"), "{shown}");

@@ -8,6 +8,9 @@ const TIME: &str = "__history_time";
 const IS_ROW: &str = "__history_is_row";
 const OWN: &str = "__history_";
 
+/// Where a window over all that was before begins.
+const UNBOUNDED: &str = "UNBOUNDED";
+
 /// A stretch of time before a row.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Window {
@@ -66,16 +69,17 @@ impl Timeline {
         )
     }
 
-    /// A window of the timeline; a row of no time has nothing before it.
+    /// A window of the timeline. A row of no time knows nothing: a window of some length holds other such rows alone, and so no value. Where that does not
+    /// make it null, it is said.
     fn over(&self, function: &str, own: &str, from: &str, to: &str) -> String {
         let by: Vec<String> = self.by.iter().map(|name| quoted(name)).collect();
         let by = by.join(", ");
         let found = format!("{function}({own}) OVER (PARTITION BY {by} ORDER BY {TIME} RANGE BETWEEN {from} PRECEDING AND {to})");
-        format!("CASE WHEN {TIME} IS NOT NULL THEN {found} END")
+        if function == "count" || from == UNBOUNDED { format!("CASE WHEN {TIME} IS NOT NULL THEN {found} END") } else { found }
     }
 
     fn within(&self, function: &str, own: &str, window: &Window) -> String {
-        let from = window.interval.as_ref().map_or("UNBOUNDED".to_owned(), |interval| format!("INTERVAL '{interval}'"));
+        let from = window.interval.as_ref().map_or(UNBOUNDED.to_owned(), |interval| format!("INTERVAL '{interval}'"));
         self.over(function, own, &from, "CURRENT ROW")
     }
 
@@ -110,13 +114,8 @@ impl<'t> Events<'t> {
         own
     }
 
-    /// When an event was: no event is without.
-    fn own_time(&mut self) -> String {
-        self.own(format!("CAST({} AS BIGINT)", self.when))
-    }
-
     pub(super) fn count(&mut self, window: &Window) {
-        let own = self.own_time();
+        let own = self.own("true".to_owned());
         let found = self.timeline.within("count", &own, window);
         self.timeline.select(&found, &format!("{}_count_{}", self.table, window.name));
     }
@@ -138,7 +137,7 @@ impl<'t> Events<'t> {
 
     /// Days since the last event.
     pub(super) fn since(&mut self) {
-        let own = self.own_time();
+        let own = self.own(format!("CAST({} AS BIGINT)", self.when));
         let found = format!("(CAST({TIME} AS BIGINT) - {}) / 86400e9", self.timeline.within("max", &own, &Window::all()));
         self.timeline.select(&found, &format!("{}_days_since", self.table));
     }
