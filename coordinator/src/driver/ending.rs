@@ -71,6 +71,10 @@ async fn release(context: &Context, job: &JobId) -> Result<(), Fault> {
 
 /// Removes what jobs left that an earlier leader ended without coming so far.
 pub async fn sweep(context: Context, ended: BTreeSet<JobId>) {
+    // A cluster for one run has none, and its store may hold thousands of others.
+    if ended.is_empty() {
+        return;
+    }
     let jobs = join(&context.base, "jobs");
     let objects = match context.stores.list(&jobs).await {
         Ok(objects) => objects,
