@@ -360,6 +360,9 @@ pub struct InitArgs {
     /// The job file to be written; `-` prints it
     #[arg(long, default_value = "job.yaml", value_name = "FILE")]
     pub to: String,
+    /// How delimited text is written.
+    #[command(flatten)]
+    pub text: TextArgs,
 }
 
 /// `sheaf run`.

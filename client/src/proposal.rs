@@ -2,6 +2,9 @@
 
 use std::fmt::Write as _;
 
+use serde_json::json;
+use sheaf_job::CsvOptions;
+
 /// A table as far as a proposal needs it.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
@@ -9,6 +12,8 @@ pub struct Facts {
     pub name: String,
     /// Path as it will stand in the job file.
     pub path: String,
+    /// How it is written, where it is delimited text.
+    pub csv: CsvOptions,
     /// Its rows.
     pub rows: u64,
     /// Its columns, without those that no query can read.
@@ -132,6 +137,14 @@ pub struct Joined {
     pub by: Option<String>,
 }
 
+/// The path of a table, with what was said of its text.
+fn source(facts: &Facts) -> String {
+    let (path, said, usual) = (scalar(&facts.path), json!(facts.csv), json!(CsvOptions::default()));
+    let own = said.as_object().into_iter().flatten().filter(|(key, value)| usual.get(key) != Some(value));
+    let own: Vec<String> = own.map(|(key, value)| format!("{}: {value}", scalar(key))).collect();
+    if own.is_empty() { path } else { format!("{{path: {path}, csv: {{{}}}}}", own.join(", ")) }
+}
+
 /// The job file.
 pub fn job(facts: &Facts, joined: &[Joined], target: &Target, key: Option<&str>) -> String {
     let mut out =
@@ -139,7 +152,7 @@ pub fn job(facts: &Facts, joined: &[Joined], target: &Target, key: Option<&str>)
     let _ = writeln!(out, "name: {}\ntables:", facts.name.replace('_', "-"));
     let table = |out: &mut String, facts: &Facts, more: &str| {
         let columns = facts.columns.len();
-        let _ = writeln!(out, "  {}: {}  # {} rows, {columns} columns{more}", facts.name, scalar(&facts.path), facts.rows);
+        let _ = writeln!(out, "  {}: {}  # {} rows, {columns} columns{more}", facts.name, source(facts), facts.rows);
     };
     table(&mut out, facts, "");
     for other in joined {
@@ -287,7 +300,7 @@ mod tests {
             column("price", "float64", 800),
             column("yes", "utf8", 3),
         ];
-        Facts { name: "big_sales".into(), path: "big sales.csv".into(), rows: 1000, columns }
+        Facts { name: "big_sales".into(), path: "big sales.csv".into(), csv: CsvOptions::default(), rows: 1000, columns }
     }
 
     #[test]
@@ -320,6 +333,7 @@ mod tests {
             facts: Facts {
                 name: name.into(),
                 path: name.into(),
+                csv: CsvOptions::default(),
                 rows: 9,
                 columns: vec![column("yes", "utf8", 9), column("x y", "int64", 9)],
             },

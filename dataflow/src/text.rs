@@ -381,15 +381,20 @@ impl Text {
     }
 
     fn error(&self, error: &ArrowError) -> DataError {
-        let message = error.to_string();
-        let plain = message.strip_prefix("Csv error: ").or_else(|| message.strip_prefix("Parser error: ")).unwrap_or(&message);
-        let remedy = if plain.contains("UTF-8") {
-            "; the letters have another encoding: name it, such as `encoding: windows-1252` in `csv` of the job file, or --encoding windows-1252"
-        } else {
-            ""
-        };
-        DataError::input(&self.file.location, format!("not readable as delimited text: {plain}{remedy}"))
+        DataError::input(&self.file.location, unreadable(error))
     }
+}
+
+/// What is said of text that cannot be cut into fields.
+fn unreadable(error: &ArrowError) -> String {
+    let message = error.to_string();
+    let plain = message.strip_prefix("Csv error: ").or_else(|| message.strip_prefix("Parser error: ")).unwrap_or(&message);
+    let remedy = if plain.contains("UTF-8") {
+        "; the letters have another encoding: name it, such as `encoding: windows-1252` in `csv` of the job file, or --encoding windows-1252"
+    } else {
+        ""
+    };
+    format!("not readable as delimited text: {plain}{remedy}")
 }
 
 /// What an error may come of, in a file whose records differ in their numbers of fields.
@@ -433,7 +438,7 @@ fn names(head: &[u8], options: &CsvOptions) -> Result<Names, String> {
         format = format.with_comment(comment as u8);
     }
     let records = if options.header { 0 } else { 1 };
-    let (schema, _) = format.infer_schema(std::io::Cursor::new(head), Some(records)).map_err(|e| e.to_string())?;
+    let (schema, _) = format.infer_schema(std::io::Cursor::new(head), Some(records)).map_err(|e| unreadable(&e))?;
     let multiline = schema.fields().iter().any(|f| f.name().contains('\n'));
     let given: Vec<_> = schema.fields().iter().map(|f| f.name().trim().to_owned()).collect();
     if given.is_empty() {

@@ -105,6 +105,25 @@ fn what_is_proposed_for_ten_kinds_of_tables_runs_as_it_stands() {
     }
 }
 
+/// As a spreadsheet saves it in German: a title, windows-1252, semicolons and decimal commas.
+#[test]
+fn hints_lead_from_an_odd_file_to_its_job() {
+    let sheaf = Sheaf::new(PROGRAM);
+    let rows: String = (0..120).map(|n| format!("Graz;{};{n},5\r\n", n % 7)).collect();
+    let bytes = [b"Sales of 2026\r\n\r\nOrt;Gr\xf6\xdfe;price\r\n", rows.as_bytes()].concat();
+    std::fs::write(sheaf.folder().join("sales.csv"), bytes).unwrap();
+    let mut init = vec!["init", "sales.csv", "--target", "price"];
+    for hint in [["--skip", "2"], ["--encoding", "windows-1252"]] {
+        let refused = sheaf.run(&init).stderr;
+        assert!(refused.contains(&hint.join(" ")), "{refused}");
+        init.extend(hint);
+    }
+    let proposed = sheaf.run(&init).succeeded().stdout;
+    assert!(proposed.contains("120 rows, 3 columns") && proposed.contains("skip: 2"), "{proposed}");
+    let result = sheaf.run_job("job.yaml", "store", &["--workers", "1", "--set", "train.trees=2"]).json();
+    assert_eq!(result["rows"]["prepared"], 120);
+}
+
 #[test]
 fn times_from_year_1_to_9999_are_written_as_microseconds() {
     let sheaf = Sheaf::new(PROGRAM);

@@ -11,7 +11,7 @@ use sheaf_dataflow::inspect::{self, ColumnInfo};
 use sheaf_dataflow::query::local::{Local, LocalOptions};
 use sheaf_dataflow::query::{QueryProgress, QueryRequest, RunQueries};
 use sheaf_dataflow::stores::{Stores, is_remote};
-use sheaf_job::Table;
+use sheaf_job::{CsvOptions, Format, Table};
 use sheaf_records::exit::Exit;
 use tokio::sync::watch;
 
@@ -34,7 +34,7 @@ pub async fn init(args: InitArgs) -> Result<Exit, Failure> {
     }
     let mut looks = Vec::new();
     for path in &args.paths {
-        looks.push(Looked::at(path, &looks).await?);
+        looks.push(Looked::at(path, args.text.options(), &looks).await?);
     }
     // The rows to learn from are those of the longest table; the others say more about them.
     let longest = (0..looks.len()).max_by_key(|at| (looks[*at].facts.rows, usize::MAX - at)).unwrap_or_default();
@@ -82,14 +82,15 @@ struct Looked {
 }
 
 impl Looked {
-    async fn at(path: &str, before: &[Looked]) -> Result<Self, Failure> {
+    async fn at(path: &str, csv: CsvOptions, before: &[Looked]) -> Result<Self, Failure> {
         let place = setup::absolute(path)?;
         let roots: Vec<_> = root_of(&place).into_iter().filter(|root| is_remote(&place) || root.is_dir()).collect();
         let stores = setup::stores(setup::read_options(&roots)?)?;
-        let table = Table { rules: sheaf_job::reading::Rules::NEWEST, ..Table::at("t", place) };
+        let table = Table { rules: sheaf_job::reading::Rules::NEWEST, csv, ..Table::at("t", place) };
         let info = inspect::inspect(&stores, &table).await?;
         let taken: Vec<&str> = before.iter().map(|other| other.facts.name.as_str()).collect();
-        let facts = Facts { name: table_name(path, &taken), path: path.to_owned(), rows: info.rows, columns: Vec::new() };
+        let csv = if info.format == Format::Csv { table.csv.clone() } else { CsvOptions::default() };
+        let facts = Facts { name: table_name(path, &taken), path: path.to_owned(), csv, rows: info.rows, columns: Vec::new() };
         let mut looked = Self { facts, table, stores };
         looked.count(info.columns.into_iter().filter(|column| column.readable).collect()).await?;
         Ok(looked)

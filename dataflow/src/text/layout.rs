@@ -146,8 +146,17 @@ pub(super) fn first_uneven(text: &[u8], skip: u32, options: &CsvOptions) -> Opti
     Some((skip as usize + memchr::memchr_iter(b'\n', &text[..at]).count() + 1, is_blank))
 }
 
-/// What may help where records have other numbers of fields than the header.
-pub(super) fn advice(head: &Head, options: &CsvOptions, delimiter: u8) -> Option<String> {
+/// Where the header seems to stand, below narrower records.
+struct Below {
+    /// Lines before it.
+    lines: usize,
+    /// Whether it is the second record, and has one field more than the first.
+    is_one_more: bool,
+    /// Whether all records behind it are as wide.
+    is_even: bool,
+}
+
+fn below(head: &Head, options: &CsvOptions, delimiter: u8) -> Option<Below> {
     let records = reader(&head.text, options, delimiter).into_byte_records().map_while(Result::ok).take(RECORDS);
     let records: Vec<(usize, usize)> =
         records.map(|record| (record.position().map_or(0, |at| at.byte() as usize), record.len())).collect();
@@ -159,10 +168,23 @@ pub(super) fn advice(head: &Head, options: &CsvOptions, delimiter: u8) -> Option
     // Empty lines stand before a record, not in it.
     let at = at + head.text[at..].iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
     let lines = head.text[..at].iter().filter(|byte| **byte == b'\n').count();
-    if lines == 0 || alike * 10 < rest.len() * 9 {
-        return None;
-    }
-    if header == 1 && width == first + 1 && is_row(&head.text, options, delimiter) {
+    // The end of the head may cut the last record.
+    let is_even = rest.len() > 1 && alike + usize::from(head.is_cut) >= rest.len();
+    (lines > 0 && alike * 10 >= rest.len() * 9).then_some(Below {
+        lines,
+        is_one_more: header == 1 && width == first + 1,
+        is_even,
+    })
+}
+
+/// What may help where records have other numbers of fields than the header. A title hides the delimiter, too: by commas, rows with decimal ones are even,
+/// and their names are one more title. So that delimiter counts by which the header comes first.
+pub(super) fn advice(head: &Head, options: &CsvOptions, delimiter: u8) -> Option<String> {
+    let by = |delimiter: u8| below(head, options, delimiter).map(|found| (delimiter, found));
+    let others = DELIMITERS.into_iter().filter_map(by).filter(|(_, found)| found.is_even);
+    let (delimiter, Below { lines, is_one_more, .. }) =
+        by(delimiter).into_iter().chain(others).min_by_key(|(_, found)| found.lines)?;
+    if is_one_more && is_row(&head.text, options, delimiter) {
         return Some(
             "the rows have one field more than there are names: where R's `write.table` left out the name of the first, write the file \
              with `col.names = NA`; where rows end with a separator, add one behind the names"
@@ -271,6 +293,9 @@ mod tests {
     fn lines_before_the_header_are_told_of() {
         let told = |text| advice(&head(text), &CsvOptions::default(), b',');
         assert!(told("Sales of 2026\n\nid,x\n1,2\n2,3\n").unwrap().contains("line 3 only, write `skip: 2`"));
+        assert!(told("Sales\n\ntown;price\nGraz;1,5\nLinz;2,5\n").unwrap().contains("line 3 only, write `skip: 2`"));
+        assert!(told("Sales, 2026\ntown;price\nGraz;1,5\nLinz;2,5\n").unwrap().contains("line 2 only, write `skip: 1`"));
+        assert!(told("Sales\nmade; by hand\nid,x\n1,2\n2,3\n").unwrap().contains("`skip: 2`"));
         assert!(told("\"a\"\n\"1\",5\n").unwrap().contains("col.names = NA"));
         assert!(told("a,b\n1,2,\n").unwrap().contains("add one behind the names"));
         assert_eq!(told("id,x\n1,2\n2\n"), None);
