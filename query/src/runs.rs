@@ -12,6 +12,7 @@ use arrow::compute::{concat_batches, interleave_record_batch};
 use arrow::datatypes::{Schema, SchemaRef, UInt32Type};
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
+use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -53,7 +54,8 @@ impl Runs {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        let bytes = batch.get_array_memory_size();
+        // Columns that were exchanged lie in one buffer, which counts once.
+        let bytes = get_record_batch_memory_size(&batch);
         if self.memory.try_grow(bytes).is_err() {
             self.spill()?;
             self.memory.try_grow(bytes)?;
@@ -78,12 +80,14 @@ impl Runs {
             let blocks: u64 = self.blocks(bucket);
             self.memory.try_grow(blocks as usize * WORK)?;
         }
-        let mut parts = Vec::new();
-        if let Some(places) = self.places.get(&bucket) {
-            let batches: Vec<&RecordBatch> = self.batches.iter().collect();
-            let rows = interleave_record_batch(&batches, places)?;
-            parts.push(rows.project(&(0..self.schema.fields().len()).collect::<Vec<_>>())?);
-        }
+        let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
+        let mut parts = match self.places.get(&bucket) {
+            None => Vec::new(),
+            Some(_) if self.places.len() == 1 => {
+                self.batches.iter().map(|rows| rows.project(&columns)).collect::<Result<_, _>>()?
+            }
+            Some(places) => vec![interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), places)?.project(&columns)?],
+        };
         for run in &self.spilled {
             if let Some(block) = run.blocks.get(&bucket) {
                 parts.extend(run.read(*block)?);
@@ -98,7 +102,7 @@ impl Runs {
     }
 
     fn batch_bytes(&self) -> usize {
-        self.batches.iter().map(RecordBatch::get_array_memory_size).sum()
+        self.batches.iter().map(get_record_batch_memory_size).sum()
     }
 
     /// Bytes of a bucket's rows on disk.
@@ -118,8 +122,10 @@ impl Runs {
         let mut places: BTreeMap<u32, Vec<(usize, usize)>> = BTreeMap::new();
         for (b, batch) in self.batches.iter().enumerate() {
             let buckets = batch.column(batch.num_columns() - 1).as_primitive::<UInt32Type>();
-            for (row, bucket) in buckets.values().iter().enumerate() {
-                places.entry(*bucket).or_default().push((b, row));
+            let mut first = 0;
+            for alike in buckets.values().chunk_by(|a, b| a == b) {
+                places.entry(alike[0]).or_default().extend((first..first + alike.len()).map(|row| (b, row)));
+                first += alike.len();
             }
         }
         places
@@ -166,4 +172,30 @@ impl Run {
 
 fn local(file: &dyn SpillFile) -> Result<&Path> {
     file.path().ok_or_else(|| DataFusionError::Internal("spilled rows lie on no disk of this machine".to_owned()))
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use arrow::array::{ArrayRef, UInt32Array};
+    use datafusion::execution::memory_pool::{GreedyMemoryPool, MemoryConsumer, MemoryPool};
+
+    use super::*;
+
+    /// Each of them was counted with the bytes of all, and wide rows failed for the lack of memory that they did not need.
+    #[test]
+    fn columns_that_came_in_one_buffer_count_once() {
+        let column = |at: u32| (format!("c{at}"), Arc::new(UInt32Array::from(vec![at; 1000])) as ArrayRef);
+        let rows = RecordBatch::try_from_iter((0..100).map(column)).unwrap();
+        let mut writer = StreamWriter::try_new(Vec::new(), &rows.schema()).unwrap();
+        writer.write(&rows).unwrap();
+        let bytes = writer.into_inner().unwrap();
+        let came = StreamReader::try_new(bytes.as_slice(), None).unwrap().next().unwrap().unwrap();
+        let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(5 * bytes.len()));
+        let disk = Arc::new(DiskManager::builder().build().unwrap());
+        let mut runs = Runs::new(rows.schema(), MemoryConsumer::new("rows").register(&pool), disk);
+        runs.add(came).unwrap();
+        assert_eq!(runs.buckets().unwrap(), BTreeSet::from([99]));
+        assert_eq!(runs.take(99).unwrap().columns(), &rows.columns()[..99]);
+    }
 }
