@@ -17,6 +17,7 @@ use sheaf_records::registry::Registry;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::accepted::Plans;
 use crate::board::Board;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::event_loop::LoopHandle;
@@ -39,6 +40,8 @@ pub struct Context {
     pub queries: Queries,
     /// What runs in it.
     pub board: Board,
+    /// Plans of jobs that have not started.
+    pub plans: Plans,
     /// Location of the store (registry, job areas).
     pub base: String,
     /// The event loop.

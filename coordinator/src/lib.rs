@@ -1,7 +1,8 @@
 //! The coordinator: services, the event loop around the pure engine, the drivers that take jobs
 //! through their phases, and the durable log. No mathematics other than calls into `sheaf-learn`.
 
-pub mod account;
+pub mod accepted;
+mod account;
 pub mod admin;
 pub mod board;
 pub mod consensus;

@@ -142,6 +142,7 @@ impl Coordinator {
             stores,
             queries,
             board: Board::new(metrics.queries()),
+            plans: Default::default(),
             base,
             events,
             feeds: feeds.clone(),

@@ -93,6 +93,9 @@ pub struct Plan {
     /// Fingerprint of the rows that the `predict` section scores.
     #[serde(skip)]
     pub scored: Option<String>,
+    /// The data of the job as it was written, where a query computes its rows.
+    #[serde(skip)]
+    pub planned: Option<Planned>,
 }
 
 /// Checks an order; the errors name their places in the job file. A model that was resolved before stays the one.
@@ -101,6 +104,9 @@ pub async fn validate(context: &Context, order: &Order, known: Known, now_ns: i6
         Order::Run { job } => {
             let sources = Sources { stores: &context.stores, registry: &context.registry, documents: &context.documents };
             let plan = plan_known(&sources, job, known, now_ns).await?;
+            if let Some(planned) = plan.planned {
+                context.plans.keep(Job::clone(job), planned);
+            }
             let (units, shards) = (u64::from(plan.units), u64::from(plan.shards));
             let estimate = Estimate { rows: plan.rows, units, shards, encoded_bytes: plan.memory_bytes, ..Estimate::default() };
             Ok(Checked { data: plan.data, estimate, existing: plan.existing, earlier: plan.earlier, scored: plan.scored })
@@ -154,7 +160,8 @@ async fn plan_training(sources: &Sources<'_>, job: &Job, now_ns: i64) -> Result<
         Some(section) => Some(sections::plan_scored(stores, job, section, &planned, &columns, now_ns).await?),
         None => None,
     };
-    Ok(describe(job, &planned, columns, scored))
+    let plan = describe(job, &planned, columns, scored);
+    Ok(Plan { planned: (planned.needs == Needs::Query).then_some(planned), ..plan })
 }
 
 /// What is wrong with the checks, those of other tables too.
@@ -248,6 +255,7 @@ fn describe(job: &Job, planned: &Planned, columns: Vec<ColumnUse>, scored: Optio
         existing: None,
         earlier: None,
         scored: scored.map(|scored| scored.dataset.fingerprint()),
+        planned: None,
     }
 }
 

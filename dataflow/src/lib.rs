@@ -7,6 +7,7 @@ mod confine;
 pub mod dataset;
 pub mod delta;
 pub mod described;
+pub mod encoding;
 pub mod error;
 pub mod features;
 mod formats;

@@ -2,13 +2,14 @@
 //! supported, before any row is read. What is wrong with the job is said here, in a second and not in an hour.
 
 mod general;
+mod lone;
 
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 
 use crate::checks;
-use crate::dataset::{self, Dataset, FORMAT, View};
+use crate::dataset::{self, Dataset, FORMAT, Source, View};
 use crate::error::DataError;
 use crate::reading::{self, BY_FIRST_RULES};
 use crate::rowwise::Rowwise;
@@ -18,6 +19,7 @@ use crate::table::{self, OpenTable, Question};
 use crate::types::{self, ColumnSpec};
 
 pub use general::General;
+pub use lone::Lone;
 use sheaf_job::{ErrorKind, Job, JobError};
 
 /// What deserves attention where rows are materialised without a key and split: said here where the query engine computes them, and
@@ -85,6 +87,17 @@ pub async fn plan(job: &Job, stores: &Stores, now_ns: i64) -> Result<Planned, Da
     }
 }
 
+/// The same where `known` is the plan of this job at its time: the tables are pinned anew, and a query over what they were is not planned again.
+pub async fn plan_again(job: &Job, stores: &Stores, known: Planned) -> Result<Planned, DataError> {
+    if let Source::Query(tables) = &known.dataset.source
+        && let Ok(read) = Read::open(job, stores, known.now_ns).await
+        && general::documents(read.open, |name| tables.iter().any(|table| table.name == *name)) == *tables
+    {
+        return Ok(known);
+    }
+    plan(job, stores, known.now_ns).await
+}
+
 /// Whether the learner meets some rows at a time and these stand as they were stored, in several shards: then a batch would hold what
 /// came in together, a day or a class.
 fn wants_shuffled(job: &Job, planned: &Planned) -> bool {
@@ -103,26 +116,42 @@ fn without_target(error: DataError, job: &Job) -> DataError {
     DataError::Job(error)
 }
 
+/// A job's query, and what it may read.
+struct Read {
+    /// Its place in the job file.
+    path: String,
+    text: String,
+    views: Vec<ViewText>,
+    open: Vec<(String, OpenTable)>,
+}
+
+impl Read {
+    async fn open(job: &Job, stores: &Stores, now_ns: i64) -> Result<Self, DataError> {
+        let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
+        let (mut of_files, mut views) = (Vec::new(), Vec::new());
+        for (i, table) in job.tables.iter().enumerate() {
+            if !table.again && job.tables[..i].iter().any(|t| t.name == table.name) {
+                return Err(JobError::at(format!("tables.{}", table.name), "the table name stands twice").into());
+            }
+            match &table.sql {
+                Some(sql) => views.push(View { name: table.name.clone(), sql: sql.clone(), again: table.again }),
+                None => of_files.push(table),
+            }
+        }
+        let (path, text) = match &job.prepare {
+            Some(text) => ("prepare".to_owned(), text.clone()),
+            None => (format!("tables.{}", last.name), sql::whole_table(&last.name)),
+        };
+        let texts = sql::view_texts(&views);
+        let question = Question { sql: &text, views: &texts, params: &job.params, now_ns, whole: checked(job) };
+        let open = table::open_for(stores, &of_files, &question).await?;
+        Ok(Self { path, text, views: texts, open })
+    }
+}
+
 /// `shuffled`: the query engine writes the rows, in the order of what they hold.
 async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> Result<Planned, DataError> {
-    let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
-    let (mut of_files, mut views) = (Vec::new(), Vec::new());
-    for (i, table) in job.tables.iter().enumerate() {
-        if !table.again && job.tables[..i].iter().any(|t| t.name == table.name) {
-            return Err(JobError::at(format!("tables.{}", table.name), "the table name stands twice").into());
-        }
-        match &table.sql {
-            Some(sql) => views.push(View { name: table.name.clone(), sql: sql.clone(), again: table.again }),
-            None => of_files.push(table),
-        }
-    }
-    let (path, text) = match &job.prepare {
-        Some(text) => ("prepare".to_owned(), text.clone()),
-        None => (format!("tables.{}", last.name), sql::whole_table(&last.name)),
-    };
-    let texts = sql::view_texts(&views);
-    let question = Question { sql: &text, views: &texts, params: &job.params, now_ns, whole: checked(job) };
-    let mut open = table::open_for(stores, &of_files, &question).await?;
+    let Read { path, text, views: texts, mut open } = Read::open(job, stores, now_ns).await?;
     let shapes: Vec<_> = open.iter().map(|(name, table)| shape(name, table)).collect();
     let session = stores.session(now_ns);
     let query = sql::plan(&session, &shapes, &texts, &text, &job.params, now_ns, &path).await?.unordered(&path);
@@ -138,7 +167,15 @@ async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> R
         _ => None,
     };
     let Some(read) = read else {
-        return general::plan(job, stores, open, views, General { text, path, params: job.params.clone(), now_ns }, &query).await;
+        return general::plan(
+            job,
+            stores,
+            open,
+            views,
+            General { text, path, params: job.params.clone(), now_ns, lone: None },
+            &query,
+        )
+        .await;
     };
     let odd = of_tables(&open, &query);
     let used = open.iter().position(|(name, _)| name == read).expect("the query reads a table of the job");

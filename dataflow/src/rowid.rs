@@ -129,7 +129,7 @@ pub(crate) fn stored(array: &ArrayRef) -> Result<Vec<u128>, DataError> {
 
 /// Row ids as the sink stores them.
 pub(crate) fn store(ids: &[u128]) -> Result<ArrayRef, arrow::error::ArrowError> {
-    let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_le_bytes()).collect();
+    let bytes = ids.iter().map(|id| id.to_le_bytes()).collect::<Vec<_>>().into_flattened();
     Ok(std::sync::Arc::new(FixedSizeBinaryArray::try_new(16, bytes.into(), None)?))
 }
 

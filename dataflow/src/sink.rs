@@ -4,7 +4,6 @@
 //! content. With a query column, rows stand by the hash of their query first, so that those of a query stand side by side,
 //! and a row group is a shard. File order, row groups and chunks of the input leave no trace.
 
-use std::collections::HashSet;
 use std::fs::File;
 use std::sync::Arc;
 
@@ -17,12 +16,13 @@ use arrow::ipc::writer::StreamWriter;
 use futures::StreamExt;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
+use parquet::file::properties::EnabledStatistics;
 use sheaf_job::CsvOptions;
 use sheaf_learn::hash::{self, ValueHasher};
 use tokio::sync::mpsc;
 
 use crate::dataset::{Dataset, Source, Unit};
+use crate::encoding;
 use crate::error::DataError;
 use crate::load::{FileOrigin, Loader, Program};
 use crate::pin::PinnedFile;
@@ -99,7 +99,7 @@ async fn write_buckets(dataset: &Dataset, stores: &Stores, area: &str, buckets: 
     let mut written = Written::new(dataset, area);
     for bucket in buckets {
         let (rows, by, size) = (bucket, Placing::of(dataset), dataset.shard_rows as usize);
-        let sorted = blocking(move || Sorted::new(rows.read()?, &by)?.encode(size)).await?;
+        let sorted = blocking(move || Sorted::new(rows.read()?, &by)?.encode(size, None)).await?;
         written.add(stores, sorted).await?;
     }
     let result = written.dataset;
@@ -339,6 +339,8 @@ pub struct Sorted {
     ids: Vec<u128>,
     /// The query of each row.
     queries: Option<Vec<u128>>,
+    /// The top bits of the hash that says each row's bucket.
+    tops: Vec<u32>,
     content: u128,
 }
 
@@ -346,45 +348,49 @@ impl Sorted {
     /// Puts the rows of a bucket in order.
     pub fn new(batch: RecordBatch, by: &Placing) -> Result<Self, DataError> {
         let (key, places) = (&by.key, places(&batch, &by.key)?);
-        let order = match &by.query {
-            None => order(&batch, &places)?,
-            Some(_) => order(&batch, &by.buckets(&batch)?.into_iter().zip(places).collect::<Vec<_>>())?,
-        };
-        let sorted = take_record_batch(&batch, &UInt32Array::from(order)).map_err(failed)?;
+        let of_queries = by.query.as_ref().map(|_| by.buckets(&batch)).transpose()?;
+        let (tops, order): (Vec<u32>, Vec<u32>) =
+            order(&batch, of_queries.as_ref().unwrap_or(&places), &places)?.into_iter().unzip();
+        let order = UInt32Array::from(order);
+        let sorted = take_record_batch(&batch, &order).map_err(failed)?;
         let queries = by.query.as_ref().map(|query| queries::ids_of(&sorted, query)).transpose()?;
         if let (Some(query), Some(ids)) = (&by.query, &queries) {
             queries::check_rows(&sorted, query, ids)?;
         }
-        let ordered = hashes(&sorted)?;
-        let ids = match key.is_empty() {
-            true => occurrences(&ordered),
-            false => self::places(&sorted, key)?,
-        };
+        let places: Vec<u128> = order.values().iter().map(|row| places[*row as usize]).collect();
+        // Without a key ids are made of the content.
+        let (ids, contents) = if key.is_empty() { (occurrences(&places), Vec::new()) } else { (places, hashes(&sorted)?) };
         let mut all = ValueHasher::new();
-        ordered.iter().chain(&ids).for_each(|h| all.bytes(&h.to_le_bytes()));
-        Ok(Self { batch: sorted, ids, queries, content: all.finish() })
+        contents.iter().chain(&ids).for_each(|h| all.bytes(&h.to_le_bytes()));
+        Ok(Self { batch: sorted, ids, queries, tops, content: all.finish() })
     }
 
-    /// Parquet bytes in row groups of a whole number of shards; of one where rows of a query stay together.
-    pub fn encode(self, shard_rows: usize) -> Result<Encoded, DataError> {
-        let rows = self.batch.num_rows();
+    /// Parquet bytes in row groups of a whole number of shards; of one where rows of a query stay together. `whole`: these are all rows of a small
+    /// dataset, whose buckets have so many bits. Its row groups are those that the buckets would have, and it is not packed.
+    pub fn encode(self, shard_rows: usize, whole: Option<u32>) -> Result<Encoded, DataError> {
         let group_rows = GROUP_ROWS.div_ceil(shard_rows) * shard_rows;
-        let groups = match &self.queries {
-            None => (0..rows).step_by(group_rows).map(|start| group_rows.min(rows - start)).collect(),
-            Some(ids) => queries::shards(ids, shard_rows),
-        };
+        let bucket = |top: &u32| top.checked_shr(u32::BITS - whole.unwrap_or(0));
+        let (mut groups, mut first) = (Vec::new(), 0);
+        for rows in self.tops.chunk_by(|a, b| bucket(a) == bucket(b)).map(<[u32]>::len) {
+            match &self.queries {
+                None => groups.extend((0..rows).step_by(group_rows).map(|start| group_rows.min(rows - start))),
+                Some(ids) => groups.extend(queries::shards(&ids[first..first + rows], shard_rows)),
+            }
+            first += rows;
+        }
         let mut fields: Vec<Field> = self.batch.schema().fields().iter().map(|f| f.as_ref().clone()).collect();
         fields.push(Field::new(rowid::ROW_ID, DataType::FixedSizeBinary(16), false));
         let schema = Arc::new(Schema::new(fields));
         let mut columns = self.batch.columns().to_vec();
         columns.push(rowid::store(&self.ids).map_err(failed)?);
         let batch = RecordBatch::try_new(Arc::clone(&schema), columns).map_err(failed)?;
-        let properties = WriterProperties::builder()
-            .set_compression(Compression::SNAPPY)
-            .set_max_row_group_row_count(Some(groups.iter().copied().max().unwrap_or(0).max(group_rows)));
-        let plain = schema.fields().iter().zip(batch.columns()).filter(|(_, column)| never_repeats(column));
-        let properties =
-            plain.fold(properties, |all, (field, _)| all.set_column_dictionary_enabled(field.name().as_str().into(), false));
+        let most = groups.iter().copied().max().unwrap_or(0);
+        let properties = if whole.is_some() { encoding::light(&schema) } else { encoding::properties(&batch, most) };
+        // Rows stand by their hash: no bounds would let a reader skip any, and hashes do not shrink.
+        let properties = properties
+            .set_statistics_enabled(EnabledStatistics::None)
+            .set_column_compression(rowid::ROW_ID.into(), Compression::UNCOMPRESSED)
+            .set_max_row_group_row_count(Some(most.max(group_rows)));
         let mut writer = ArrowWriter::try_new(Vec::new(), schema, Some(properties.build())).map_err(failed)?;
         let mut first = 0;
         for group in &groups {
@@ -398,36 +404,26 @@ impl Sorted {
     }
 }
 
-/// Whether a column looks as if a dictionary would hold each of its values once: making it took a tenth of a job's time.
-fn never_repeats(column: &ArrayRef) -> bool {
-    const LOOKED_AT: usize = 256;
-    let first: HashSet<u64> = match column.data_type() {
-        DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(LOOKED_AT).map(f64::to_bits).collect(),
-        DataType::Float32 => {
-            column.as_primitive::<Float32Type>().iter().flatten().take(LOOKED_AT).map(|x| x.to_bits().into()).collect()
-        }
-        _ => return false,
-    };
-    first.len() == LOOKED_AT
-}
-
-/// Row numbers by the hash of their place, then by content.
-fn order<T: Ord>(batch: &RecordBatch, hashes: &[T]) -> Result<Vec<u32>, DataError> {
+/// Row numbers by the hash that says their bucket, then by that of their place, then by content; each behind the top bits of the first.
+fn order(batch: &RecordBatch, first: &[u128], places: &[u128]) -> Result<Vec<(u32, u32)>, DataError> {
     let values = RowValues::new(batch.columns())?;
-    let rows = u32::try_from(hashes.len()).map_err(|_| failed("a bucket has more than 2^32 rows"))?;
-    let mut order: Vec<u32> = (0..rows).collect();
+    let rows = u32::try_from(first.len()).map_err(|_| failed("a bucket has more than 2^32 rows"))?;
+    let mut order: Vec<u64> = first.iter().zip(0..rows).map(|(hash, row)| ((hash >> 96) as u64) << 32 | u64::from(row)).collect();
+    order.sort_unstable();
     let (mut left, mut right) = (ValueHasher::new(), ValueHasher::new());
-    order.sort_by(|a, b| {
-        let (a, b) = (*a as usize, *b as usize);
-        hashes[a].cmp(&hashes[b]).then_with(|| {
-            left.clear();
-            right.clear();
-            values.append(&mut left, a);
-            values.append(&mut right, b);
-            left.content().cmp(right.content())
-        })
-    });
-    Ok(order)
+    for alike in order.chunk_by_mut(|a, b| a >> 32 == b >> 32).filter(|alike| alike.len() > 1) {
+        alike.sort_by(|a, b| {
+            let (a, b) = (*a as u32 as usize, *b as u32 as usize);
+            (first[a], places[a]).cmp(&(first[b], places[b])).then_with(|| {
+                left.clear();
+                right.clear();
+                values.append(&mut left, a);
+                values.append(&mut right, b);
+                left.content().cmp(right.content())
+            })
+        });
+    }
+    Ok(order.into_iter().map(|both| ((both >> 32) as u32, both as u32)).collect())
 }
 
 /// Row ids of sorted content hashes: equal rows are told apart by their number.
@@ -502,6 +498,45 @@ impl Written {
         for (group, rows) in groups.iter().copied().enumerate() {
             self.dataset.units.push(Unit { file, group: group as u32, first_row, source_rows: rows, rows });
             first_row += rows;
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use arrow::array::{BooleanArray, Float64Array, Int64Array};
+    use arrow::compute::filter_record_batch;
+    use bytes::Bytes;
+    use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+
+    use super::*;
+
+    /// The rows of some files with their ids, and the sizes of the row groups.
+    fn read(files: Vec<Encoded>) -> (RecordBatch, Vec<u64>) {
+        let groups = files.iter().flat_map(|file| file.groups.clone()).collect();
+        let rows = |file: Encoded| ParquetRecordBatchReaderBuilder::try_new(Bytes::from(file.bytes)).unwrap().build().unwrap();
+        let batches: Vec<RecordBatch> = files.into_iter().flat_map(rows).map(Result::unwrap).collect();
+        (concat_batches(&batches[0].schema(), &batches).unwrap(), groups)
+    }
+
+    #[test]
+    fn one_file_has_the_rows_and_row_groups_of_all_buckets() {
+        // Some rows are there twice, and some keys.
+        let numbers = || (0..3000i64).map(|n| n % 2900);
+        let all = RecordBatch::try_from_iter([
+            ("id", Arc::new(Int64Array::from_iter_values(numbers().map(|n| n / 2))) as ArrayRef),
+            ("q", Arc::new(Int64Array::from_iter_values(numbers().map(|n| n % 170)))),
+            ("x", Arc::new(Float64Array::from_iter_values(numbers().map(|n| n as f64 / 7.0)))),
+        ])
+        .unwrap();
+        for (key, query) in [(None, None), (Some("id"), None), (None, Some("q")), (Some("id"), Some("q"))] {
+            let by = Placing { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
+            let (hashes, file) =
+                (by.buckets(&all).unwrap(), |rows, whole| Sorted::new(rows, &by).unwrap().encode(50, whole).unwrap());
+            let bucket = |number| hashes.iter().map(|hash| Some(hash >> 125 == number)).collect::<BooleanArray>();
+            let buckets = read((0..8).map(|number| file(filter_record_batch(&all, &bucket(number)).unwrap(), None)).collect());
+            assert_eq!(read(vec![file(all.clone(), Some(3))]), buckets, "{by:?}");
         }
     }
 }

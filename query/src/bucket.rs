@@ -42,7 +42,7 @@ impl Buckets {
     fn assign(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         let rows = sink::canonical(batch, &Arc::new(schema.project(&(0..batch.num_columns()).collect::<Vec<_>>())?));
         let rows = rows.map_err(external)?;
-        let places = self.by.buckets(&rows).map_err(external)?;
+        let places = if self.bits == 0 { vec![0; rows.num_rows()] } else { self.by.buckets(&rows).map_err(external)? };
         let bucket = |place: u128| place.checked_shr(128 - self.bits).unwrap_or(0) as u32;
         let buckets: UInt32Array = places.into_iter().map(bucket).collect::<Vec<u32>>().into();
         let mut columns: Vec<ArrayRef> = rows.columns().to_vec();

@@ -13,7 +13,7 @@ use datafusion_proto::physical_plan::{AsExecutionPlan, PhysicalExtensionCodec, P
 use datafusion_proto::protobuf::PhysicalPlanNode;
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::functions::kept::{self, Kept};
-use sheaf_dataflow::physical::{BeyondExec, WholeExec};
+use sheaf_dataflow::physical::{BeyondExec, UnionInTurnExec, WholeExec};
 use sheaf_dataflow::scan::rows::{arrived, carried};
 use sheaf_job::Format;
 
@@ -34,6 +34,8 @@ enum Node {
     Whole,
     /// Stands above an outer join, of whose rows nothing is the same everywhere.
     Beyond,
+    /// A union in one partition.
+    InTurn,
     /// A scan of files that are read row by row. Behind its line stands a scan of Arrow files, which the engine's plans know.
     Rows(Format),
 }
@@ -71,6 +73,9 @@ impl PhysicalExtensionCodec for Codec {
             let carrier = PhysicalPlanNode::try_decode(&behind[1.min(behind.len())..])?;
             return arrived(carrier.try_into_physical_plan(ctx, self)?.as_ref(), format);
         }
+        if let Node::InTurn = node {
+            return Ok(Arc::new(UnionInTurnExec::try_new(inputs.to_vec())?));
+        }
         let [input] = inputs else {
             return Err(DataFusionError::Internal(format!("a node of ours came with {} inputs", inputs.len())));
         };
@@ -80,7 +85,7 @@ impl PhysicalExtensionCodec for Codec {
             Node::Shards(writing) => Arc::new(ShardsExec::new(input, writing)),
             Node::Whole => input,
             Node::Beyond => Arc::new(BeyondExec::new(input)?),
-            Node::Rows(_) => return Err(DataFusionError::Internal("a scan has no input".to_owned())),
+            Node::Rows(_) | Node::InTurn => return Err(DataFusionError::Internal("no scan or union has one input".to_owned())),
         })
     }
 
@@ -98,6 +103,8 @@ impl PhysicalExtensionCodec for Codec {
             Node::Whole
         } else if node.is::<BeyondExec>() {
             Node::Beyond
+        } else if node.is::<UnionInTurnExec>() {
+            Node::InTurn
         } else if let Some((format, carrier)) = carried(node.as_ref()) {
             buf.extend_from_slice(MARK);
             serde_json::to_writer(&mut *buf, &Node::Rows(format)).map_err(|e| DataFusionError::External(Box::new(e)))?;

@@ -23,6 +23,7 @@
 //! store before the task counted as done, so no stage is ever rolled back: release 55.0.0 gives rows twice after that.
 //! Questions are not copied: one that loses rows starts over.
 
+mod alone;
 mod blocks;
 mod bucket;
 mod codec;

@@ -13,7 +13,7 @@ use datafusion::prelude::SessionContext;
 use sheaf_dataflow::dataset::{Dataset, Source};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pin::PinnedFile;
-use sheaf_dataflow::plan::Planned;
+use sheaf_dataflow::plan::{General, Planned};
 use sheaf_dataflow::queries::Placing;
 use sheaf_dataflow::query::{QueryProgress, failure};
 use sheaf_dataflow::sink::Written;
@@ -55,13 +55,19 @@ impl Queries {
         preparing: &Preparing,
         mut report: impl FnMut(QueryProgress) + Send,
     ) -> Result<Dataset, DataError> {
+        let general = planned.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
+        if let (Some(lone), None) = (general.lone(), preparing.partitions)
+            && let Some(dataset) = self.alone((planned, lone), &preparing.area, &mut report).await?
+        {
+            return Ok(dataset);
+        }
         let notes = Notes::new(&self.stores, &preparing.area);
         let (mut again, mut hash_joins) = (true, true);
         loop {
             let done = notes.all().await?;
-            let written = match self.run(planned, preparing, &done, hash_joins, &mut report).await {
+            let written = match self.run((planned, general), preparing, &done, hash_joins, &mut report).await {
                 Err(DataError::Memory { message, .. }) if hash_joins => {
-                    tracing::info!(message, "{NO_HASH_JOINS}");
+                    tracing::info!(why = message, "{NO_HASH_JOINS}");
                     hash_joins = false;
                     continue;
                 }
@@ -71,7 +77,7 @@ impl Queries {
             let rows = |notes: &[Note]| notes.iter().map(Note::rows).sum::<u64>();
             // What the writers were given, and what was there before, is what must be there now.
             if rows(&all) == rows(&done) + written {
-                let dataset = self.dataset(&planned.dataset, preparing, &all).await?;
+                let dataset = self.dataset(&planned.dataset, &preparing.area, &all).await?;
                 self.stores.delete_folder(&preparing.copies).await?;
                 return Ok(dataset);
             }
@@ -79,15 +85,20 @@ impl Queries {
             if !std::mem::take(&mut again) {
                 return Err(DataError::internal("prepared rows", message));
             }
-            tracing::warn!(message, "the prepared rows are not complete; they are computed again from the start");
+            tracing::warn!(why = message, "the prepared rows are not complete; they are computed again from the start");
             notes.clear().await?;
         }
+    }
+
+    pub(super) fn session(&self, planned: &Planned, tuning: &Tuning) -> SessionContext {
+        let config = config::packed(tuning, snapshot_bytes(&planned.dataset));
+        SessionContext::new_with_state(config::state(&self.stores, config, planned.now_ns))
     }
 
     /// Runs the query for the buckets that are not there yet; gives the rows that the writers were given.
     async fn run(
         &self,
-        planned: &Planned,
+        (planned, general): (&Planned, &General),
         preparing: &Preparing,
         done: &[Note],
         hash_joins: bool,
@@ -100,10 +111,8 @@ impl Queries {
             hash_joins,
             copies: Some(preparing.copies.clone()),
         };
-        let general = planned.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
         let (context, rows) = loop {
-            let state = config::state(&self.stores, config::packed(&tuning, snapshot_bytes(&planned.dataset)), general.now_ns());
-            let context = SessionContext::new_with_state(state);
+            let context = self.session(planned, &tuning);
             let logical = general.plan(&context, &self.stores, &planned.dataset).await?;
             let rows = context.state().create_physical_plan(&logical).await.map_err(|e| failure(&e))?;
             let wanted = blocks::partitions(&rows, &tuning).map_err(|e| failure(&e))?;
@@ -133,8 +142,8 @@ impl Queries {
         }
     }
 
-    async fn dataset(&self, from: &Dataset, preparing: &Preparing, notes: &[Note]) -> Result<Dataset, DataError> {
-        let mut written = Written::new(from, &preparing.area);
+    pub(super) async fn dataset(&self, from: &Dataset, area: &str, notes: &[Note]) -> Result<Dataset, DataError> {
+        let mut written = Written::new(from, area);
         for note in notes.iter().filter(|note| note.rows() > 0) {
             let location = written.location(&self.stores, &note.name)?;
             let pinned = PinnedFile::pin(&self.stores, &location, note.name.clone()).await?;
@@ -166,7 +175,7 @@ fn snapshot_bytes(dataset: &Dataset) -> u64 {
 }
 
 /// Bits that say the bucket; they depend on the snapshot alone.
-fn bits(dataset: &Dataset) -> u32 {
+pub(super) fn bits(dataset: &Dataset) -> u32 {
     let Source::Query(_) = &dataset.source else { return 0 };
     snapshot_bytes(dataset).div_ceil(BUCKET_BYTES).clamp(FEWEST, MOST).next_power_of_two().trailing_zeros()
 }
@@ -184,6 +193,6 @@ fn writing(
     let bucket = Column::new_with_schema(BUCKET, &bucketed.schema())?;
     let spread = Partitioning::Hash(vec![Arc::new(bucket)], partitions.min(1 << bits));
     let exchanged = Arc::new(RepartitionExec::try_new(bucketed, spread)?);
-    let writing = Writing { area: preparing.area.clone(), by: Placing::of(dataset), shard_rows: dataset.shard_rows };
+    let writing = Writing { area: preparing.area.clone(), by: Placing::of(dataset), shard_rows: dataset.shard_rows, whole: None };
     Ok(Arc::new(ShardsExec::new(exchanged, writing)))
 }

@@ -41,7 +41,7 @@ impl RunQueries for Queries {
                 Ok(Some(rows)) => return Ok(rows),
                 Ok(None) => {}
                 Err(DataError::Memory { message, .. }) if hash_joins => {
-                    tracing::info!(message, "{NO_HASH_JOINS}");
+                    tracing::info!(why = message, "{NO_HASH_JOINS}");
                     hash_joins = false;
                 }
                 Err(error) => return Err(error),

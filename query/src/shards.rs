@@ -36,6 +36,9 @@ pub(super) struct Writing {
     pub(super) by: Placing,
     /// Rows of a shard.
     pub(super) shard_rows: u32,
+    /// One bucket has all rows, in the place of buckets of so many bits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) whole: Option<u32>,
 }
 
 /// Writes buckets; gives one row for each that it wrote.
@@ -129,7 +132,10 @@ impl Writer {
 }
 
 async fn write_bucket(stores: &Stores, writing: &Writing, bucket: u32, batch: RecordBatch) -> Result<Note> {
-    let encoded = Sorted::new(batch, &writing.by).map_err(external)?.encode(writing.shard_rows as usize).map_err(external)?;
+    let encoded = Sorted::new(batch, &writing.by)
+        .map_err(external)?
+        .encode(writing.shard_rows as usize, writing.whole)
+        .map_err(external)?;
     let name = format!("part-{bucket:05}-{:032x}.parquet", encoded.content);
     let location = stores.canonical(&format!("{}/{name}", writing.area)).map_err(external)?;
     let note = Note { bucket, name, bytes: encoded.bytes.len() as u64, groups: encoded.groups };

@@ -90,6 +90,13 @@ impl Seen {
         running.map(|stage| u64::from(stage.tasks.saturating_sub(stage.tasks_done))).sum()
     }
 
+    /// Its one task has written so many rows as shards. The engine counts only those that are exchanged.
+    pub(crate) fn written_alone(&mut self, rows: u64) {
+        if let [stage] = &mut self.stages[..] {
+            (stage.rows, stage.task_rows) = (rows, Spread::of(vec![rows]));
+        }
+    }
+
     /// Nothing of it runs any more.
     pub(crate) fn stop(&mut self) {
         for stage in self.stages.iter_mut().filter(|stage| stage.state != StageState::Done) {

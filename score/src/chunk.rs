@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arrow::array::RecordBatch;
 use futures::StreamExt as _;
 use parquet::arrow::ArrowWriter;
-use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
+use sheaf_dataflow::encoding;
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::rows::CompiledRows;
@@ -112,13 +111,18 @@ pub async fn write_chunk(
 }
 
 async fn write(reader: &Reader, rows: &CompiledRows, shards: Range<u32>, path: &Path) -> Result<Made, Fault> {
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::SNAPPY)
-        .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
-        .build();
-    let file = File::create(path).map_err(|e| disk(path, e))?;
-    let mut writer = ArrowWriter::try_new(file, rows.schema(), Some(properties)).map_err(|e| disk(path, e))?;
+    // The first rows say how columns are encoded.
+    let open = |first: &RecordBatch| {
+        let properties = encoding::properties(first, first.num_rows()).set_max_row_group_row_count(Some(ROW_GROUP_ROWS));
+        let file = File::create(path).map_err(|e| disk(path, e))?;
+        ArrowWriter::try_new(file, rows.schema(), Some(properties.build())).map_err(|e| disk(path, e))
+    };
+    let mut writer = None;
     let written = make(reader, rows, shards, |made| {
+        let writer = match &mut writer {
+            Some(writer) => writer,
+            none => none.insert(open(made)?),
+        };
         writer.write(made).map_err(|e| disk(path, e))?;
         if writer.in_progress_size() >= ROW_GROUP_BYTES {
             writer.flush().map_err(|e| disk(path, e))?;
@@ -126,6 +130,7 @@ async fn write(reader: &Reader, rows: &CompiledRows, shards: Range<u32>, path: &
         Ok(())
     });
     let written = written.await?;
+    let writer = writer.map_or_else(|| open(&RecordBatch::new_empty(rows.schema())), Ok)?;
     writer.close().map_err(|e| disk(path, e))?;
     Ok(written)
 }

@@ -134,6 +134,31 @@ fn a_row_knows_what_was_before_it() {
     assert_eq!(sheaf.run_job("job.yaml", "three", &["--workers", "3", "--threads", "2"]).sha256(), one);
 }
 
+/// A small history is one task. Where tasks have little memory the same one is not small, and its rows are exchanged.
+#[test]
+fn one_task_and_many_give_the_same_model() {
+    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let more = sessions().into_iter().flat_map(|s| (0..3).map(move |n| Session(s.0, s.1 + n, s.2.map(|m| m / 7.0), s.3)));
+    write(&sheaf, &more.collect::<Vec<_>>());
+    sheaf.write("job.yaml", &format!("{}checks: [{{no_look_ahead: 0}}]\n", JOB.replace("predict: {to: scored/}\n", "")));
+    let run = |store: &str, memory: &str| {
+        let outcome = sheaf.run_job("job.yaml", store, &["--workers", "2", "--threads", "8", "--memory", memory]);
+        let job = sheaf.folder().join(store).join("jobs").join(outcome.json()["job"].as_str().unwrap());
+        (outcome.sha256(), texts(&job).contains("query stage 2"))
+    };
+    let (model, exchanged) = run("ample", "4GiB");
+    assert!(!exchanged);
+    assert_eq!(run("little", "64MiB"), (model, true));
+}
+
+/// What stands in all files below a folder.
+fn texts(path: &std::path::Path) -> String {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| texts(&entry.unwrap().path())).collect(),
+        Err(_) => String::from_utf8_lossy(&std::fs::read(path).unwrap()).into_owned(),
+    }
+}
+
 #[test]
 fn new_rows_get_the_history_that_pandas_gives_them() {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
@@ -157,6 +182,21 @@ fn new_rows_get_the_history_that_pandas_gives_them() {
     let found: Vec<_> = rows.map(|row| kept.map(|name| row[name].as_f64())).collect();
     // pandas 3.1: merge_asof(rows, events, left_on="as_of", right_on="at", by="who", allow_exact_matches=False), the events with their cummin()
     assert_eq!(json!(found), json!([[9.0, 3.0, 2.0], [7.0, 7.0, 39.0], [null, null, null], [5.0, 3.0, 5.0]]));
+}
+
+#[test]
+fn a_row_of_no_time_knows_nothing() {
+    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    write(&sheaf, &sessions());
+    sheaf.write("months.csv", "customer,as_of\nc1,\nc1,\nc1,2026-03-01\n");
+    sheaf.write("job.yaml", &format!("{}write: {{prepared: prepared/}}\n", JOB.split("columns:").next().unwrap()));
+    sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
+    let all = "SELECT * EXCLUDE (customer) FROM rows ORDER BY as_of";
+    let table = sheaf.run(&["sql", "--workers", "1", "--table", "rows=prepared/", "-o", "json", all]).succeeded().stdout;
+    let known =
+        |line: &str| serde_json::from_str::<BTreeMap<String, Value>>(line).unwrap().values().filter(|v| !v.is_null()).count();
+    let known: Vec<usize> = table.lines().map(known).collect();
+    assert!(known.len() == 3 && known[0] > 10 && known[1..] == [0, 0], "{table}");
 }
 
 #[test]

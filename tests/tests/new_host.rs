@@ -17,12 +17,12 @@ const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 const METADATA_PORT: u16 = 8169;
 
-/// Its rows are grouped first, so hosts exchange them.
+/// Its rows are joined and grouped first, so hosts exchange them.
 const JOB: &str = "version: 1
 name: hosted
 shard_rows: 64
 tables: {rows: data/}
-prepare: SELECT id, max(amount) AS amount, max(label) AS label FROM rows GROUP BY id
+prepare: SELECT id, max(a.amount) AS amount, max(b.label) AS label FROM rows a JOIN rows b USING (id) GROUP BY id
 columns: {target: label, key: id}
 ";
 const SHORT: &str = "train: {algorithm: logistic_regression, l2: 0.001}";

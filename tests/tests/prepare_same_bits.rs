@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use sheaf_tests::process::finish;
 use sheaf_tests::shop::Shop;
 use sheaf_tests::{Shape, Sheaf};
 
@@ -39,4 +40,32 @@ fn one_hash_for_any_number_of_workers_and_threads_and_any_memory() {
     // A query has as many partitions as the cluster has threads: from 1 to 24 in all of these.
     let more = Shape::each(&[1, 2], &[1, 8], &["64MiB".to_owned()]);
     all_the_same(&hashes(Shop::default(), &[&Shape::all()[..], &more].concat()));
+}
+
+/// It reads little, so one task begins it; but its rows are long, and fit that task only a bucket at a time.
+#[test]
+fn a_query_that_outgrows_its_one_task_is_exchanged() {
+    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    sheaf.write(
+        "t.csv",
+        &format!("id,x,label\n{}", (0..10_000).map(|n| format!("{n},{},{}\n", n % 7, n % 3 / 2)).collect::<String>()),
+    );
+    let job = "version: 1
+name: long
+tables: {t: t.csv}
+prepare: SELECT id, x, label, repeat(CAST(id + 10000 AS VARCHAR), 300) AS note FROM (SELECT DISTINCT * FROM t)
+columns: {target: label, key: id, ignore: note}
+train: {algorithm: logistic_regression, l2: 0.01}
+";
+    sheaf.write("job.yaml", job);
+    let run = |memory: &str| {
+        let shape = ["--workers", "1", "--threads", "1", "--memory", memory];
+        let mut command = sheaf.command(&[&["run", "job.yaml", "--store", memory, "-o", "json"], &shape[..]].concat());
+        command.env("SHEAF_LOG", "info");
+        let outcome = finish(command).succeeded();
+        (outcome.sha256(), outcome.stderr.contains("too large for one task"))
+    };
+    let (model, outgrew) = run("4GiB");
+    assert!(!outgrew);
+    assert_eq!(run("64MiB"), (model, true));
 }

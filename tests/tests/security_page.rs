@@ -10,11 +10,11 @@ use sheaf_tests::pages::{self, shell};
 use sheaf_tests::write_parts;
 
 const PAGE: &str = include_str!("../../docs/security.md");
-/// Also one whose rows are grouped first: workers exchange them and keep them in the store.
+/// Also one whose rows are joined and grouped first: workers exchange them and keep them in the store.
 const JOB: &str = "version: 1
 name: paged
 tables: {rows: data/}
-prepare: SELECT id, max(amount) AS amount, max(label) AS label FROM rows GROUP BY id
+prepare: SELECT id, max(a.amount) AS amount, max(b.label) AS label FROM rows a JOIN rows b USING (id) GROUP BY id
 columns: {target: label, key: id}
 train: {algorithm: logistic_regression, l2: 0.001}
 publish: {model: paged}

@@ -1,5 +1,6 @@
 //! Plans as they run: the optimizer's rules that one process and many share, and the needs that operators do not state.
 
+mod in_turn;
 mod needs;
 mod nullable;
 mod quick;
@@ -13,12 +14,15 @@ mod whole;
 
 use std::sync::Arc;
 
+use arrow::datatypes::Schema;
 use datafusion::common::Result;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
 
+pub use in_turn::UnionInTurnExec;
+use in_turn::UnionsInTurn;
 use needs::StateNeeds;
 pub use nullable::BeyondExec;
 use nullable::beyond_joins;
@@ -47,6 +51,7 @@ pub type Rules = Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>>;
 pub fn rules() -> Rules {
     let mut rules: Rules = PhysicalOptimizer::new().rules.into_iter().map(shielded).map(beyond_joins).collect();
     rules.retain(|rule| rule.name() != HINTS_SCANS);
+    rules.insert(after_modes(&rules), Arc::new(UnionsInTurn));
     rules.insert(after_modes(&rules), Arc::new(StateNeeds));
     rules
 }
@@ -58,7 +63,12 @@ pub fn after_modes(rules: &Rules) -> usize {
 
 /// Bytes of a row, about.
 pub fn row_bytes(node: &dyn ExecutionPlan) -> usize {
-    node.schema().fields().iter().map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES)).sum()
+    width(&node.schema())
+}
+
+/// The same of any columns.
+pub fn width(columns: &Schema) -> usize {
+    columns.fields().iter().map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES)).sum()
 }
 
 /// Bytes of all rows that a node gives, as far as statistics tell; where they do not, those of the tables below it.

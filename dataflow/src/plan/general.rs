@@ -10,7 +10,7 @@ use datafusion::prelude::SessionContext;
 use futures::TryStreamExt;
 use sheaf_job::{Job, JobError, Param};
 
-use super::{Needs, Planned, check_key, of_tables, shard_rows, specs, warnings};
+use super::{Lone, Needs, Planned, check_key, of_tables, shard_rows, specs, warnings};
 use crate::dataset::{Dataset, FORMAT, QueryTable, Source, View};
 use crate::error::DataError;
 use crate::sql::{self, Query, QueryShape, TableShape};
@@ -25,12 +25,18 @@ pub struct General {
     pub(super) path: String,
     pub(super) params: BTreeMap<String, Param>,
     pub(super) now_ns: i64,
+    pub(super) lone: Option<Lone>,
 }
 
 impl General {
     /// The job's time, nanoseconds since 1970.
     pub fn now_ns(&self) -> i64 {
         self.now_ns
+    }
+
+    /// The plan for one task, where the query is small enough.
+    pub fn lone(&self) -> Option<&Lone> {
+        self.lone.as_ref()
     }
 
     /// Plans the query in a session, over tables that can be read; columns come out as prepared ones.
@@ -104,20 +110,25 @@ pub(super) async fn plan(
     query: &Query,
 ) -> Result<Planned, DataError> {
     let session = stores.session(general.now_ns);
+    // As workers have it, who may get this plan: text has one type.
+    session.state_ref().write().config_mut().options_mut().sql_parser.map_string_types_to_utf8view = false;
+    session.state_ref().write().config_mut().options_mut().execution.parquet.schema_force_view_types = false;
     let (logical, schema) = general.over(&session, stores, &open, &views).await?;
     check_key(job, &schema)?;
     queries::check_column(job, &schema)?;
     let failed = |e| DataError::Job(JobError::at(&general.path, sql::message(&e)));
-    let optimised = session.state().optimize(&logical).map_err(failed)?;
-    session.state().create_physical_plan(&logical).await.map_err(failed)?;
+    let state = session.state();
+    let optimised = state.optimize(&logical).map_err(failed)?;
+    let operators = state.query_planner().create_physical_plan(&optimised, &state).await.map_err(failed)?;
     let odd = of_tables(&open, query);
     let rows = match &query.shape {
         QueryShape::RowWise { table, .. } => open.iter().find(|(name, _)| name == table).map_or(0, |(_, table)| table.rows()),
         QueryShape::General => 0,
     };
-    let read = |(name, _): &(String, OpenTable)| query.tables.contains(name);
-    let tables: Vec<QueryTable> = open.into_iter().filter(read).map(|(name, table)| document(name, table)).collect();
+    let tables = documents(open, |name| query.tables.contains(name));
     let explain = explain(&tables, &optimised);
+    let bytes = tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
+    let lone = Lone::of(&optimised, operators, bytes).map_err(failed)?;
     let params = general.params.iter().filter(|(name, _)| query.params.contains(*name));
     let dataset = Dataset {
         format: FORMAT,
@@ -138,8 +149,13 @@ pub(super) async fn plan(
         origin: None,
     };
     let warnings = [odd, query.warnings.clone(), warnings(job, query, dataset.key.is_empty(), Needs::Query)].concat();
-    let (now_ns, general) = (general.now_ns, Some(Arc::new(general)));
+    let (now_ns, general) = (general.now_ns, Some(Arc::new(General { lone, ..general })));
     Ok(Planned { schema, dataset, rows, needs: Needs::Query, explain, warnings, now_ns, general })
+}
+
+/// The tables that are read, as a dataset has them.
+pub(super) fn documents(open: Vec<(String, OpenTable)>, is_read: impl Fn(&String) -> bool) -> Vec<QueryTable> {
+    open.into_iter().filter(|(name, _)| is_read(name)).map(|(name, table)| document(name, table)).collect()
 }
 
 fn document(name: String, table: OpenTable) -> QueryTable {

@@ -28,7 +28,7 @@ fn queries_are_seen_counted_and_cancelled() {
     stages_are_known_afterwards(&mut cluster);
     exits(&cluster.run(&["sql", "SELECT nothing"]), 2, "nothing");
     exits(&cluster.run(&["jobs", "cancel", "QUUU"]), sheaf_records::exit::Exit::NotFound as i32, "question QUUU not found");
-    for (outcome, count) in [("succeeded", 2.0), ("failed", 1.0), ("cancelled", 2.0)] {
+    for (outcome, count) in [("succeeded", 3.0), ("failed", 1.0), ("cancelled", 2.0)] {
         wait_metric(&mut cluster, &format!("sheaf_queries_ended_total{{outcome=\"{outcome}\"}}"), |n| n == count);
     }
     wait_metric(&mut cluster, "sheaf_query_rows_total{kind=\"prepare\"}", |n| n > 0.0);
@@ -79,6 +79,12 @@ fn stages_are_known_afterwards(cluster: &mut Cluster) {
         assert!(last["rows"] == rows && last["state"] == "done" && last["task_rows"]["max"].as_u64() > Some(0), "{last}");
     }
     wait_text(cluster, &["jobs", "logs", &job.id], &["query stage 1 done", "write shards", "min/median/max"]);
+    // One task does a small query without joins.
+    write_job(cluster, "SELECT id, label, max(id % 7) AS x FROM t WHERE id < 500 GROUP BY id, label");
+    let job = cluster.submit("job.yaml", &[]);
+    cluster.wait_model(&job);
+    assert_eq!(cluster.show(&job)["stages"].as_array().unwrap().len(), 1);
+    wait_text(cluster, &["jobs", "logs", &job.id], &[&format!("write shards): 1 of 1 tasks, {rows} rows")]);
 }
 
 fn write_job(cluster: &Cluster, prepare: &str) {

@@ -1,0 +1,116 @@
+//! Where there is one partition to run in, the branches of a union are read one after the other. The engine would run each by itself and bring them together
+//! again: on workers that is an exchange, and windows above it would have to sort.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::{Distribution, EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, InputDistributionRequirements, Partitioning,
+    PlanProperties, ReplaceChildrenOptions,
+};
+use futures::{StreamExt, TryStreamExt, stream};
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// Runs before exchanges and sorts are planned. Plans with joins stay as they are: the sides of these are chosen by the sizes that unions tell.
+#[derive(Debug)]
+pub(super) struct UnionsInTurn;
+
+impl PhysicalOptimizerRule for UnionsInTurn {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+        let joins = |node: &Plan| Ok(node.children().len() > 1 && !node.is::<UnionExec>());
+        if config.execution.target_partitions > 1 || plan.exists(joins)? {
+            return Ok(plan);
+        }
+        let in_turn = |node: Plan| match node.is::<UnionExec>() {
+            true => Ok(Transformed::yes(Arc::new(UnionInTurnExec::of(node)) as Plan)),
+            false => Ok(Transformed::no(node)),
+        };
+        Ok(plan.transform_up(in_turn)?.data)
+    }
+
+    fn name(&self) -> &str {
+        "unions_in_turn"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// The rows of a union in one partition. It claims nothing of them.
+#[derive(Debug)]
+pub struct UnionInTurnExec {
+    union: Plan,
+    properties: Arc<PlanProperties>,
+}
+
+impl UnionInTurnExec {
+    /// Of two branches or more; an error where their columns differ.
+    pub fn try_new(branches: Vec<Plan>) -> Result<Self> {
+        UnionExec::try_new(branches).map(Self::of)
+    }
+
+    fn of(union: Plan) -> Self {
+        let (nothing, one) = (EquivalenceProperties::new(union.schema()), Partitioning::UnknownPartitioning(1));
+        Self { properties: Arc::new(PlanProperties::new(nothing, one, union.pipeline_behavior(), union.boundedness())), union }
+    }
+}
+
+impl DisplayAs for UnionInTurnExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(Self::static_name())
+    }
+}
+
+impl ExecutionPlan for UnionInTurnExec {
+    fn name(&self) -> &str {
+        Self::static_name()
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Plan> {
+        self.union.children()
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false; self.children().len()]
+    }
+
+    fn input_distribution_requirements(&self) -> InputDistributionRequirements {
+        InputDistributionRequirements::new(vec![Distribution::SinglePartition; self.children().len()])
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn replace_children(self: Arc<Self>, children: Vec<Plan>, _: ReplaceChildrenOptions) -> Result<Plan> {
+        Ok(Arc::new(Self::try_new(children)?))
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
+        Ok(Arc::new(Self::try_new(children)?))
+    }
+
+    fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let union = Arc::clone(&self.union);
+        let parts = stream::iter(0..union.output_partitioning().partition_count());
+        let rows = parts.map(move |part| union.execute(part, Arc::clone(&context))).try_flatten();
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
+    }
+}

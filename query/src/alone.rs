@@ -1,0 +1,58 @@
+//! A small query of a job in one task, which writes all rows as one file: nothing is exchanged, and nothing is copied.
+
+use std::sync::Arc;
+
+use ballista_scheduler::scheduler_server::event::SubmitPlan;
+use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::error::DataError;
+use sheaf_dataflow::plan::{Lone, Planned};
+use sheaf_dataflow::queries::Placing;
+use sheaf_dataflow::query::{QueryProgress, failure};
+
+use super::Queries;
+use super::bucket::{BucketExec, Buckets};
+use super::config::Tuning;
+use super::notes::Notes;
+use super::prepare::{bits, task_bytes};
+use super::shards::{ShardsExec, Writing};
+
+/// The task has at least so many times the memory that the query reads.
+const ROOM: usize = 8;
+
+impl Queries {
+    /// The rows written below `area`; nothing where tasks have too little memory. They get a folder of their own: another attempt, on other workers, may have
+    /// written some of several buckets.
+    pub(super) async fn alone(
+        &self,
+        (planned, lone): (&Planned, &Lone),
+        area: &str,
+        report: &mut (impl FnMut(QueryProgress) + Send),
+    ) -> Result<Option<Dataset>, DataError> {
+        let (from, task_bytes) = (&planned.dataset, task_bytes(&self.workers(report).await));
+        if lone.bytes > task_bytes / ROOM {
+            return Ok(None);
+        }
+        let (area, by) = (format!("{}/whole", area.trim_end_matches('/')), Placing::of(from));
+        let rows = BucketExec::try_new(Arc::clone(&lone.plan), Buckets { by: by.clone(), bits: 0, done: Vec::new() });
+        let writing = Writing { area: area.clone(), by, shard_rows: from.shard_rows, whole: Some(bits(from)) };
+        let plan = SubmitPlan::Physical(Arc::new(ShardsExec::new(Arc::new(rows.map_err(|e| failure(&e))?), writing)));
+        let session = self.session(planned, &Tuning { partitions: 1, task_bytes, hash_joins: true, copies: None });
+        // Its end is told with its rows, which only the note knows.
+        let begun = |progress: QueryProgress| {
+            if progress.stages_done == 0 {
+                report(progress);
+            }
+        };
+        match self.scheduler.submit("prepare", session, &plan, &self.sight).await?.wait(begun).await {
+            Err(DataError::Memory { message, .. }) => {
+                tracing::info!(why = message, "a query is too large for one task after all");
+                return Ok(None);
+            }
+            ended => ended?,
+        };
+        let dataset = self.dataset(from, &area, &Notes::new(&self.stores, &area).all().await?).await?;
+        self.sight.lock().written_alone(dataset.rows());
+        report(QueryProgress { stages: 1, stages_done: 1, tasks: 1, tasks_done: 1 });
+        Ok(Some(dataset))
+    }
+}
