@@ -1,15 +1,19 @@
 """History features of 70,000 rows from 1,000,000 events in three windows: a job of ours beside DuckDB's SQL and polars.
 
     pip install duckdb==2.0.1 polars==2.2.0
-    python measure.py PROGRAM [FOLDER]
+    python measure.py PROGRAM [--times N] [--rounds N] [--folder FOLDER]
 
-Prints CPU seconds of all processes and wall time, the best of three runs, and whether all nine features are the same.
-All three read and write the same rows. The peers run in this process, which is started and warm. Our time includes starting a
-coordinator and a worker, and what every job does: canonical shards and a profile of the rows.
+Prints CPU seconds of all processes and wall time, the median of rounds in which each runs once, and whether all nine features are the same.
+It measures twice: the features alone, which the peers keep in memory and a job as canonical shards in its store; and the same written
+to Parquet files. The peers run in this process, which is started and warm. So is the cluster of `sheaf submit`, whose time is that of
+client, coordinator and worker; `sheaf run` starts its own. Both include what every job does: planning, its log and a profile of the rows.
 """
 
+import argparse
+import os
 import pathlib
 import resource
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -18,6 +22,10 @@ from collections.abc import Callable
 
 import duckdb
 import polars as pl
+
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tpch"))
+import measuring
 
 DAYS = [7, 30, 90]
 JOB = """version: 1
@@ -30,22 +38,22 @@ history:
   by: customer_id
   windows: [7d, 30d, 90d]
   events: {count: true, sum: minutes, max: minutes}
-write: {prepared: ours/}
 """
+WRITE = "write: {prepared: ours/}\n"
 
 
-def make(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection) -> None:
-    """Ten thousand customers on seven dates, and their events of 270 days."""
-    events = """SELECT (hash(i) % 10000)::INT AS customer_id,
+def make(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection, times: int) -> None:
+    """So many times ten thousand customers on seven dates, and their events of 270 days."""
+    events = f"""SELECT (hash(i) % {10_000 * times})::INT AS customer_id,
         TIMESTAMP '2026-01-01' + to_seconds((hash(i * 7 + 1) % (270 * 86400))::BIGINT) AS "at",
-        (hash(i * 13 + 5) % 12000) / 100.0 AS minutes FROM range(1000000) t(i)"""
-    months = """SELECT c::INT AS customer_id, (DATE '2026-03-01' + to_months(m::INT))::TIMESTAMP AS as_of
-        FROM range(10000) a(c), range(7) b(m)"""
+        (hash(i * 13 + 5) % 12000) / 100.0 AS minutes FROM range({1_000_000 * times}) t(i)"""
+    months = f"""SELECT c::INT AS customer_id, (DATE '2026-03-01' + to_months(m::INT))::TIMESTAMP AS as_of
+        FROM range({10_000 * times}) a(c), range(7) b(m)"""
     for name, query in [("events", events), ("months", months)]:
         connection.execute(f"COPY ({query}) TO '{folder / name}.parquet' (FORMAT parquet)")
 
 
-def with_duckdb(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection) -> None:
+def with_duckdb(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection, writes: bool) -> None:
     """A join with the latest ninety days and an aggregate for each window: its quickest form."""
     columns = []
     for days in DAYS:
@@ -53,10 +61,10 @@ def with_duckdb(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection) -> 
         columns += [f'count(e."at") {within} count_{days}', f"sum(e.minutes) {within} sum_{days}", f"max(e.minutes) {within} max_{days}"]
     query = f"""SELECT r.customer_id, r.as_of, {", ".join(columns)} FROM '{folder}/months.parquet' r LEFT JOIN '{folder}/events.parquet' e
         ON e.customer_id = r.customer_id AND e."at" < r.as_of AND e."at" >= r.as_of - INTERVAL 90 DAY GROUP BY ALL"""
-    connection.execute(f"COPY ({query}) TO '{folder}/duckdb.parquet' (FORMAT parquet)")
+    connection.execute(f"COPY ({query}) TO '{folder}/duckdb.parquet'" if writes else f"CREATE OR REPLACE TABLE kept AS {query}")
 
 
-def with_polars(folder: pathlib.Path) -> None:
+def with_polars(folder: pathlib.Path, writes: bool) -> None:
     """The same by a join."""
     rows, events = pl.scan_parquet(folder / "months.parquet"), pl.scan_parquet(folder / "events.parquet")
     at, as_of = pl.col("at"), pl.col("as_of")
@@ -66,19 +74,48 @@ def with_polars(folder: pathlib.Path) -> None:
         minutes = pl.col("minutes").filter(at >= as_of - pl.duration(days=days))
         values += [minutes.len().alias(f"count_{days}"), minutes.sum().alias(f"sum_{days}"), minutes.max().alias(f"max_{days}")]
     known = joined.group_by("customer_id", "as_of").agg(values)
-    rows.join(known, on=["customer_id", "as_of"], how="left").sink_parquet(folder / "polars.parquet")
+    all_rows = rows.join(known, on=["customer_id", "as_of"], how="left")
+    if writes:
+        all_rows.sink_parquet(folder / "polars.parquet")
+    else:
+        all_rows.collect(engine="streaming")
 
 
-def measure(name: str, work: Callable[[], object], whose: int) -> None:
-    """Prints the best of three runs."""
-    best = (float("inf"), 0.0)
-    for _ in range(3):
-        before, began = resource.getrusage(whose), time.monotonic()
-        work()
-        after = resource.getrusage(whose)
-        cpu = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-        best = min(best, (cpu, time.monotonic() - began))
-    print(f"{name:8} {best[0]:6.2f} CPU s {best[1]:6.2f} s")
+def contenders(
+    folder: pathlib.Path, connection: duckdb.DuckDBPyConnection, cluster: measuring.Cluster, writes: bool
+) -> dict[str, Callable[[], object]]:
+    """What is measured, by its name."""
+    run = [cluster.program, "run", "job.yaml", "--workers", "1", "--memory", measuring.MEMORY, "--quiet"]
+    return {
+        "duckdb": lambda: with_duckdb(folder, connection, writes),
+        "polars": lambda: with_polars(folder, writes),
+        "sheaf submit": lambda: cluster.run(["submit", str(folder / "job.yaml"), "--wait", "--quiet"]),
+        "sheaf run": lambda: subprocess.run(run, cwd=folder, check=True, capture_output=True),
+    }
+
+
+def spent(cluster: measuring.Cluster) -> float:
+    """CPU seconds so far of this process, of its children that have ended, and of the cluster's (by Linux's clock of a process)."""
+    usages = [resource.getrusage(whose) for whose in [resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN]]
+    return sum(usage.ru_utime + usage.ru_stime for usage in usages) + sum(time.clock_gettime(~server.pid << 3 | 2) for server in cluster.servers)
+
+
+def measure(works: dict[str, Callable[[], object]], cluster: measuring.Cluster, rounds: int) -> None:
+    """Prints each one's time, and its ratio to the quicker peer's. A first round warms up."""
+    times: dict[str, list[tuple[float, float]]] = {name: [] for name in works}
+    for _ in range(1 + rounds):
+        for name, work in works.items():
+            before, began = spent(cluster), time.monotonic()
+            work()
+            wall = time.monotonic() - began
+            # What is cleaned up afterwards counts, too.
+            time.sleep(0.05)
+            times[name].append((spent(cluster) - before, wall))
+    cpu = {name: [cpu for cpu, _ in all[1:]] for name, all in times.items()}
+    peer = min(statistics.median(cpu[name]) for name in ["duckdb", "polars"])
+    for name, own in cpu.items():
+        median, wall = statistics.median(own), statistics.median(wall for _, wall in times[name][1:])
+        print(f"{name:12} {median:6.3f} CPU s ({min(own):.3f} to {max(own):.3f}) {wall:6.2f} s {median / peer:5.2f} x")
 
 
 def different(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection, peer: str) -> int:
@@ -96,16 +133,26 @@ def different(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection, peer:
 
 
 def main() -> None:
-    """Measures all three."""
-    program = str(pathlib.Path(sys.argv[1]).resolve())
-    folder = pathlib.Path(sys.argv[2] if len(sys.argv) > 2 else tempfile.mkdtemp())
+    """Measures all."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("program", type=pathlib.Path)
+    parser.add_argument("--times", type=int, default=1, help="so many times the customers and events")
+    parser.add_argument("--rounds", type=int, default=15)
+    parser.add_argument("--folder", type=pathlib.Path, help="where the data is made")
+    arguments = parser.parse_args()
+    program, folder = str(arguments.program.resolve()), (arguments.folder or pathlib.Path(tempfile.mkdtemp())).resolve()
     connection = duckdb.connect()
-    make(folder, connection)
-    (folder / "job.yaml").write_text(JOB)
-    run = [program, "run", "job.yaml", "--workers", "1", "--quiet"]
-    measure("duckdb", lambda: with_duckdb(folder, connection), resource.RUSAGE_SELF)
-    measure("polars", lambda: with_polars(folder), resource.RUSAGE_SELF)
-    measure("sheaf", lambda: subprocess.run(run, cwd=folder, check=True, capture_output=True), resource.RUSAGE_CHILDREN)
+    make(folder, connection, arguments.times)
+    measuring.WORKERS, measuring.THREADS, measuring.MEMORY = 1, os.cpu_count() or 1, "8GiB"
+    with tempfile.TemporaryDirectory() as own:
+        cluster = measuring.Cluster(program, str(folder), own, [])
+        try:
+            for writes in [False, True]:
+                print("written to Parquet" if writes else "features alone")
+                (folder / "job.yaml").write_text(JOB + WRITE * writes)
+                measure(contenders(folder, connection, cluster, writes), cluster, arguments.rounds)
+        finally:
+            cluster.end()
     for peer in ["duckdb", "polars"]:
         print(f"rows that differ from {peer}:", different(folder, connection, peer))
 
