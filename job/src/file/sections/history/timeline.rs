@@ -69,18 +69,17 @@ impl Timeline {
         )
     }
 
-    /// A window of the timeline. A row of no time knows nothing: a window of some length holds other such rows alone, and so no value. Where that does not
-    /// make it null, it is said.
+    /// A window of the timeline. For a row of no time one of some length holds other such rows alone, and so no value.
     fn over(&self, function: &str, own: &str, from: &str, to: &str) -> String {
         let by: Vec<String> = self.by.iter().map(|name| quoted(name)).collect();
         let by = by.join(", ");
-        let found = format!("{function}({own}) OVER (PARTITION BY {by} ORDER BY {TIME} RANGE BETWEEN {from} PRECEDING AND {to})");
-        if function == "count" || from == UNBOUNDED { format!("CASE WHEN {TIME} IS NOT NULL THEN {found} END") } else { found }
+        format!("{function}({own}) OVER (PARTITION BY {by} ORDER BY {TIME} RANGE BETWEEN {from} PRECEDING AND {to})")
     }
 
     fn within(&self, function: &str, own: &str, window: &Window) -> String {
         let from = window.interval.as_ref().map_or(UNBOUNDED.to_owned(), |interval| format!("INTERVAL '{interval}'"));
-        self.over(function, own, &from, "CURRENT ROW")
+        let found = self.over(function, own, &from, "CURRENT ROW");
+        if function == "count" || window.interval.is_none() { timed(&found) } else { found }
     }
 
     fn select(&mut self, found: &str, name: &str) {
@@ -131,7 +130,8 @@ impl<'t> Events<'t> {
     pub(super) fn last(&mut self, column: &str) {
         let value = quoted(column);
         let own = self.own(format!("CASE WHEN {value} IS NOT NULL THEN named_struct('at', {}, 'value', {value}) END", self.when));
-        let found = format!("({})['value']", self.timeline.within("max", &own, &Window::all()));
+        // The engine reads the field of a struct that CASE has made null as if it were not.
+        let found = timed(&format!("({})['value']", self.timeline.over("max", &own, UNBOUNDED, "CURRENT ROW")));
         self.timeline.select(&found, &format!("{}_last_{column}", self.table));
     }
 
@@ -164,6 +164,11 @@ impl<'t> Events<'t> {
         let events = format!("SELECT {} FROM {} WHERE {}", columns.join(", "), quoted(self.table), conditions.join(" AND "));
         self.timeline.events.push(events);
     }
+}
+
+/// What is found, for rows that have a time: the others know nothing.
+fn timed(found: &str) -> String {
+    format!("CASE WHEN {TIME} IS NOT NULL THEN {found} END")
 }
 
 fn quoted(name: &str) -> String {
