@@ -1,5 +1,5 @@
 //! A job's query to canonical shards: planned over the pinned tables, exchanged on our buckets, written by our node. A
-//! bucket that is committed is never computed again, whoever starts the query over.
+//! bucket that is committed is never computed again, whoever starts the query over. A small query is tried as one task first (`alone`).
 
 use std::sync::Arc;
 use std::time::Duration;

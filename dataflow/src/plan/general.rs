@@ -29,11 +29,6 @@ pub struct General {
 }
 
 impl General {
-    /// The job's time, nanoseconds since 1970.
-    pub fn now_ns(&self) -> i64 {
-        self.now_ns
-    }
-
     /// The plan for one task, where the query is small enough.
     pub fn lone(&self) -> Option<&Lone> {
         self.lone.as_ref()
