@@ -32,11 +32,15 @@ def pods(objects):
     maps = {o["metadata"]["name"]: o["data"] for o in objects if o["kind"] == "ConfigMap"}
     for spec in (o["spec"] for o in objects if "template" in o.get("spec", {})):
         pod = spec["template"]["spec"]
-        volumes = {v["name"] for v in pod["volumes"]} | {c["metadata"]["name"] for c in spec.get("volumeClaimTemplates", [])}
+        volumes = {v["name"] for v in pod["volumes"]} | {
+            c["metadata"]["name"] for c in spec.get("volumeClaimTemplates", [])
+        }
         refuse("no such ConfigMap", {v["configMap"]["name"] for v in pod["volumes"] if "configMap" in v} - set(maps))
         for container in pod["containers"] + pod.get("initContainers", []):
             known = {variable["name"] for variable in container.get("env", [])}
-            known.update(*(maps[s["configMapRef"]["name"]] for s in container.get("envFrom", []) if "configMapRef" in s))
+            known.update(
+                *(maps[s["configMapRef"]["name"]] for s in container.get("envFrom", []) if "configMapRef" in s)
+            )
             refuse("no such variable", set(re.findall(r"\$\((\w+)\)", str(container.get("args")))) - known)
             refuse("no such volume", {mount["name"] for mount in container["volumeMounts"]} - volumes)
 
@@ -59,14 +63,18 @@ def as_autoscaler(scaler):
 
 def alerts():
     rules = [rule for group in yaml.safe_load(read("monitoring/rules.yaml"))["groups"] for rule in group["rules"]]
-    cases = [case for test in yaml.safe_load(read("monitoring/rules.test.yaml"))["tests"] for case in test["alert_rule_test"]]
+    cases = [
+        case for test in yaml.safe_load(read("monitoring/rules.test.yaml"))["tests"] for case in test["alert_rule_test"]
+    ]
     tested = {c["alertname"] for c in cases if c["exp_alerts"]} & {c["alertname"] for c in cases if not c["exp_alerts"]}
     refuse("not tested both silent and firing", {rule["alert"] for rule in rules} - tested)
 
 
 def queries(scaler):
     panels = json.loads(read("monitoring/dashboard.json"))["panels"]
-    found = [target["expr"].replace("$__rate_interval", "5m") for panel in panels for target in panel.get("targets", [])]
+    found = [
+        target["expr"].replace("$__rate_interval", "5m") for panel in panels for target in panel.get("targets", [])
+    ]
     found += [trigger["metadata"]["query"] for trigger in scaler["spec"]["triggers"]]
     rules = [{"record": f"query:{number}", "expr": query} for number, query in enumerate(found)]
     (WORK / "queries.yaml").write_text(yaml.safe_dump({"groups": [{"name": "queries", "rules": rules}]}))

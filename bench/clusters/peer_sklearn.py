@@ -1,6 +1,6 @@
 """The fits of `learn/examples/clusters_speed.rs` in scikit-learn, on one thread, over the rows that it wrote:
 
-    python peer_sklearn.py FILE COLUMNS
+python peer_sklearn.py FILE COLUMNS
 """
 
 import sys
@@ -23,7 +23,9 @@ def main() -> None:
         start = time.process_time()
         fits = [KMeans(20, random_state=seed).fit(x) for seed in range(1, SEEDS + 1)]
         seconds = (time.process_time() - start) / SEEDS
-        steps, loss = (np.mean([value(fit) for fit in fits]) for value in (lambda fit: fit.n_iter_, lambda fit: fit.inertia_))
+        steps, loss = (
+            np.mean([value(fit) for fit in fits]) for value in (lambda fit: fit.n_iter_, lambda fit: fit.inertia_)
+        )
         print(f"kmeans: {seconds:.2f} s, {steps:.0f} steps, loss {loss / len(x):.4f}")
         start = time.process_time()
         classes = LogisticRegression(C=1e6 / len(x), max_iter=1000).fit(x, y)

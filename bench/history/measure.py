@@ -58,10 +58,16 @@ def with_duckdb(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection, wri
     columns = []
     for days in DAYS:
         within = f"""FILTER (WHERE e."at" >= r.as_of - INTERVAL {days} DAY) AS"""
-        columns += [f'count(e."at") {within} count_{days}', f"sum(e.minutes) {within} sum_{days}", f"max(e.minutes) {within} max_{days}"]
+        columns += [
+            f'count(e."at") {within} count_{days}',
+            f"sum(e.minutes) {within} sum_{days}",
+            f"max(e.minutes) {within} max_{days}",
+        ]
     query = f"""SELECT r.customer_id, r.as_of, {", ".join(columns)} FROM '{folder}/months.parquet' r LEFT JOIN '{folder}/events.parquet' e
         ON e.customer_id = r.customer_id AND e."at" < r.as_of AND e."at" >= r.as_of - INTERVAL 90 DAY GROUP BY ALL"""
-    connection.execute(f"COPY ({query}) TO '{folder}/duckdb.parquet'" if writes else f"CREATE OR REPLACE TABLE kept AS {query}")
+    connection.execute(
+        f"COPY ({query}) TO '{folder}/duckdb.parquet'" if writes else f"CREATE OR REPLACE TABLE kept AS {query}"
+    )
 
 
 def with_polars(folder: pathlib.Path, writes: bool) -> None:
@@ -72,7 +78,11 @@ def with_polars(folder: pathlib.Path, writes: bool) -> None:
     values = []
     for days in DAYS:
         minutes = pl.col("minutes").filter(at >= as_of - pl.duration(days=days))
-        values += [minutes.len().alias(f"count_{days}"), minutes.sum().alias(f"sum_{days}"), minutes.max().alias(f"max_{days}")]
+        values += [
+            minutes.len().alias(f"count_{days}"),
+            minutes.sum().alias(f"sum_{days}"),
+            minutes.max().alias(f"max_{days}"),
+        ]
     known = joined.group_by("customer_id", "as_of").agg(values)
     all_rows = rows.join(known, on=["customer_id", "as_of"], how="left")
     if writes:
@@ -97,7 +107,9 @@ def contenders(
 def spent(cluster: measuring.Cluster) -> float:
     """CPU seconds so far of this process, of its children that have ended, and of the cluster's (by Linux's clock of a process)."""
     usages = [resource.getrusage(whose) for whose in [resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN]]
-    return sum(usage.ru_utime + usage.ru_stime for usage in usages) + sum(time.clock_gettime(~server.pid << 3 | 2) for server in cluster.servers)
+    return sum(usage.ru_utime + usage.ru_stime for usage in usages) + sum(
+        time.clock_gettime(~server.pid << 3 | 2) for server in cluster.servers
+    )
 
 
 def measure(works: dict[str, Callable[[], object]], cluster: measuring.Cluster, rounds: int) -> None:

@@ -139,7 +139,9 @@ def texts_by_sklearn(folder: pathlib.Path) -> str:
     from sklearn.feature_extraction.text import TfidfVectorizer
 
     table = pq.read_table(folder / "texts.parquet")
-    return fitted(TfidfVectorizer().fit_transform(table["text"].to_pylist()), table["good"].to_numpy(zero_copy_only=False))
+    return fitted(
+        TfidfVectorizer().fit_transform(table["text"].to_pylist()), table["good"].to_numpy(zero_copy_only=False)
+    )
 
 
 def main() -> None:
@@ -159,7 +161,9 @@ def main() -> None:
             job = CLICKS.replace("{LOGS}", logs).replace("262144", str(2**20))
             measure("wide, sheaf", lambda: wide(program, pathlib.Path(own), job), resource.RUSAGE_CHILDREN)
     if "clicks" in asked.what:
-        measure("clicks, sheaf", lambda: ours(program, folder, CLICKS.replace("{LOGS}", logs)), resource.RUSAGE_CHILDREN)
+        measure(
+            "clicks, sheaf", lambda: ours(program, folder, CLICKS.replace("{LOGS}", logs)), resource.RUSAGE_CHILDREN
+        )
         measure("clicks, scikit-learn", lambda: clicks_by_sklearn(folder), resource.RUSAGE_SELF)
     if "texts" in asked.what:
         make_texts(folder, asked.rows or 1_000_000)

@@ -97,12 +97,20 @@ def load(name: str) -> Table:
     return Table(np.column_stack(columns), names, values.to_numpy(dtype=float), task, classes)
 
 
-def sheaf(example: str, algorithm: str, table: Table, train: np.ndarray, test: np.ndarray, seed: int) -> tuple[np.ndarray, float]:
+def sheaf(
+    example: str, algorithm: str, table: Table, train: np.ndarray, test: np.ndarray, seed: int
+) -> tuple[np.ndarray, float]:
     """Predictions of the test rows, and CPU seconds."""
     params: dict[str, object] = {"task": table.task}
     if algorithm != "decision_tree":
         params["seed"] = seed
-    head = {"algorithm": algorithm, "params": params, "train": len(train), "columns": table.names, "classes": table.classes}
+    head = {
+        "algorithm": algorithm,
+        "params": params,
+        "train": len(train),
+        "columns": table.names,
+        "classes": table.classes,
+    }
     rows = np.column_stack([table.x, table.y])[np.concatenate([train, test])]
     with tempfile.TemporaryDirectory(prefix="sheaf-small-") as folder:
         path = pathlib.Path(folder) / "table"
@@ -134,9 +142,11 @@ def peer(algorithm: str, table: Table, train: np.ndarray, test: np.ndarray, seed
         return found, time.process_time() - begun
     from sklearn import ensemble, tree
 
-    kinds = {"random_forest": (ensemble.RandomForestRegressor, ensemble.RandomForestClassifier),
-             "extra_trees": (ensemble.ExtraTreesRegressor, ensemble.ExtraTreesClassifier),
-             "decision_tree": (tree.DecisionTreeRegressor, tree.DecisionTreeClassifier)}
+    kinds = {
+        "random_forest": (ensemble.RandomForestRegressor, ensemble.RandomForestClassifier),
+        "extra_trees": (ensemble.ExtraTreesRegressor, ensemble.ExtraTreesClassifier),
+        "decision_tree": (tree.DecisionTreeRegressor, tree.DecisionTreeClassifier),
+    }
     model = kinds[algorithm][table.task != "regression"](random_state=seed).fit(table.x[train], table.y[train])
     if table.task == "regression":
         return model.predict(table.x[test]), time.process_time() - begun
@@ -171,8 +181,9 @@ def compare(example: str, algorithm: str, name: str, splits: int, seeds: int) ->
         train, test = np.split(order, [len(order) * 3 // 4])
         judged: list[list[dict[str, float]]] = [[], []]
         for seed in range(split, split + 1_000 * seeds, 1_000):
-            for at, (found, took) in enumerate([sheaf(example, algorithm, table, train, test, seed),
-                                                peer(algorithm, table, train, test, seed)]):
+            for at, (found, took) in enumerate(
+                [sheaf(example, algorithm, table, train, test, seed), peer(algorithm, table, train, test, seed)]
+            ):
                 judged[at].append(judge(table, test, found))
                 seconds[at] += took / splits / seeds
         for out, own in zip((ours, theirs), judged):
@@ -184,8 +195,11 @@ def compare(example: str, algorithm: str, name: str, splits: int, seeds: int) ->
         error = better.std(ddof=1) / np.sqrt(splits)
         verdict = "behind" if better.mean() < -2 * error else "ahead" if better.mean() > 2 * error else ""
         holds &= verdict != "behind"
-        print(f"{name:11}{len(table.y):6} {metric:9}{own.mean():11.5g}{other.mean():11.5g} {better.mean():+7.2f} % "
-              f"± {error:.2f}  {verdict:7}CPU s {seconds[0]:.2f} / {seconds[1]:.2f}", flush=True)
+        print(
+            f"{name:11}{len(table.y):6} {metric:9}{own.mean():11.5g}{other.mean():11.5g} {better.mean():+7.2f} % "
+            f"± {error:.2f}  {verdict:7}CPU s {seconds[0]:.2f} / {seconds[1]:.2f}",
+            flush=True,
+        )
     return holds
 
 

@@ -57,7 +57,9 @@ def ours(program: str, **sections: Any) -> Found:
     def run(job: dict[str, Any]) -> Any:
         pathlib.Path("job.json").write_text(json.dumps({"version": 1, "name": "bench", **job}))
         return json.loads(
-            subprocess.check_output([program, "run", "job.json", "--workers", "1", "--threads", "1", "--quiet", "-o", "json"])
+            subprocess.check_output(
+                [program, "run", "job.json", "--workers", "1", "--threads", "1", "--quiet", "-o", "json"]
+            )
         )
 
     trained = run({"tables": {"rows": "train.parquet"}, "columns": {"target": "label"}, **sections})

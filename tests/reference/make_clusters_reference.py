@@ -57,17 +57,30 @@ with tempfile.NamedTemporaryFile("w", suffix=".json") as given, tempfile.NamedTe
     script.write(GLMNET)
     given.flush()
     script.flush()
-    glmnet = json.loads(subprocess.run([sys.argv[1], script.name, given.name], check=True, capture_output=True, text=True).stdout)
+    glmnet = json.loads(
+        subprocess.run([sys.argv[1], script.name, given.name], check=True, capture_output=True, text=True).stdout
+    )
 
-print(json.dumps({
-    "command": "python tests/reference/make_clusters_reference.py Rscript",
-    "versions": {"python": platform.python_version(), "numpy": numpy.__version__, "scikit-learn": sklearn.__version__, "glmnet": glmnet["version"]},
-    "x": x.tolist(),
-    "y": y.tolist(),
-    "kmeans": {
-        "centres": kmeans.cluster_centers_.tolist(), "sse": kmeans.inertia_,
-        "silhouette": silhouette_score(x, kmeans.labels_, metric="sqeuclidean"), "best": free.inertia_,
-    },
-    "softmax": {"l2": l2, "intercepts": softmax.intercept_.tolist(), "coefficients": softmax.coef_.tolist()},
-    "glmnet": {"lambda": 0.02, "fits": glmnet["fits"]},
-}))
+print(
+    json.dumps(
+        {
+            "command": "python tests/reference/make_clusters_reference.py Rscript",
+            "versions": {
+                "python": platform.python_version(),
+                "numpy": numpy.__version__,
+                "scikit-learn": sklearn.__version__,
+                "glmnet": glmnet["version"],
+            },
+            "x": x.tolist(),
+            "y": y.tolist(),
+            "kmeans": {
+                "centres": kmeans.cluster_centers_.tolist(),
+                "sse": kmeans.inertia_,
+                "silhouette": silhouette_score(x, kmeans.labels_, metric="sqeuclidean"),
+                "best": free.inertia_,
+            },
+            "softmax": {"l2": l2, "intercepts": softmax.intercept_.tolist(), "coefficients": softmax.coef_.tolist()},
+            "glmnet": {"lambda": 0.02, "fits": glmnet["fits"]},
+        }
+    )
+)

@@ -5,6 +5,7 @@
 
 The tables are made again, number for number, by `learn/tests/forests_golden.rs`.
 """
+
 import json
 
 import numpy as np
@@ -47,11 +48,15 @@ def powers():
     return ExtraTreesClassifier(20, random_state=0).fit(x, y).score(x, y)
 
 
-print(json.dumps({
-    "scikit-learn": sklearn.__version__,
-    "one_tree": one_tree(),
-    "missing_two": missing([0] * 10 + [1] * 15),
-    "missing_three": missing([0] * 10 + [1] * 10 + [2] * 5),
-    "constant": constant(),
-    "powers": powers(),
-}))
+print(
+    json.dumps(
+        {
+            "scikit-learn": sklearn.__version__,
+            "one_tree": one_tree(),
+            "missing_two": missing([0] * 10 + [1] * 15),
+            "missing_three": missing([0] * 10 + [1] * 10 + [2] * 5),
+            "constant": constant(),
+            "powers": powers(),
+        }
+    )
+)

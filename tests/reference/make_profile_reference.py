@@ -5,6 +5,7 @@
 
 The columns are made again, number for number, by `learn/tests/profile_golden.rs`.
 """
+
 import json
 
 import numpy as np
@@ -37,12 +38,21 @@ def described(column):
     known = known[np.isfinite(known)] if is_number else known
     counts = known.value_counts()
     top = sorted(counts.items(), key=lambda pair: (-pair[1], pair[0] if is_number else pair[0].encode()))
-    out = {"missing": int(column.isna().sum()), "distinct": int(known.nunique()), "top": [[v, int(n)] for v, n in top[:9] if n > 1]}
+    out = {
+        "missing": int(column.isna().sum()),
+        "distinct": int(known.nunique()),
+        "top": [[v, int(n)] for v, n in top[:9] if n > 1],
+    }
     if is_number:
         out |= {
-            "infinite": int(np.isinf(column).sum()), "zeros": int((column == 0).sum()),
-            "min": known.min(), "max": known.max(), "mean": known.mean(), "variance": known.var(ddof=0),
-            "skewness": float(scipy.stats.skew(known)), "kurtosis": float(scipy.stats.kurtosis(known)),
+            "infinite": int(np.isinf(column).sum()),
+            "zeros": int((column == 0).sum()),
+            "min": known.min(),
+            "max": known.max(),
+            "mean": known.mean(),
+            "variance": known.var(ddof=0),
+            "skewness": float(scipy.stats.skew(known)),
+            "kurtosis": float(scipy.stats.kurtosis(known)),
             "quantiles": np.quantile(known, PROBABILITIES).tolist(),
         }
     return out

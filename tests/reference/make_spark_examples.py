@@ -1,7 +1,8 @@
 """Prints what scikit-learn and SciPy give for tests/tests/spark_examples.rs, where the value is not that of Spark's guide.
 
-    python tests/reference/make_spark_examples.py
+python tests/reference/make_spark_examples.py
 """
+
 import numpy as np
 from scipy import stats
 from sklearn import preprocessing as pre
@@ -19,13 +20,18 @@ def show(name, *values):
 
 
 def logistic(l1, l2):
-    return LogisticRegression(C=1 / (60 * (l1 + l2)), l1_ratio=l1 / (l1 + l2), solver="saga", tol=1e-13, max_iter=10**6, random_state=0)
+    return LogisticRegression(
+        C=1 / (60 * (l1 + l2)), l1_ratio=l1 / (l1 + l2), solver="saga", tol=1e-13, max_iter=10**6, random_state=0
+    )
 
 
 five = np.c_[[1, 2, 4, 8, 35]]
 show("robust_scaler", pre.RobustScaler(with_centering=False).fit_transform(five))
 show("standard_scaler", pre.StandardScaler(with_mean=False).fit_transform(five))
-show("quantile_discretizer", pre.KBinsDiscretizer(3, encode="ordinal", quantile_method="linear").fit_transform(np.c_[[18, 19, 8, 5, 2.2]]))
+show(
+    "quantile_discretizer",
+    pre.KBinsDiscretizer(3, encode="ordinal", quantile_method="linear").fit_transform(np.c_[[18, 19, 8, 5, 2.2]]),
+)
 encoder = pre.TargetEncoder(smooth=0.0, target_type="continuous").fit(np.c_[list("aaabb")], [1, 2, 6, 7, 9])
 show("target_encoder", encoder.transform(np.c_[list("abc")]))
 
@@ -36,12 +42,17 @@ model = make_pipeline(CountVectorizer(token_pattern=r"\S+"), LogisticRegression(
 model.fit(["a b c d e spark", "b d", "spark f g h", "hadoop mapreduce"], [1, 0, 1, 0])
 show("pipeline", model.predict_proba(["spark i j k", "l m n", "spark hadoop spark", "apache hadoop"])[:, 1])
 model = Pipeline([("hash", HashingVectorizer(token_pattern=r"\S+", norm=None)), ("train", LogisticRegression())])
-search = GridSearchCV(model, {"hash__n_features": [10, 100, 1000], "train__C": [1 / 1.2, 1 / 0.12]}, cv=2, scoring="roc_auc")
+search = GridSearchCV(
+    model, {"hash__n_features": [10, 100, 1000], "train__C": [1 / 1.2, 1 / 0.12]}, cv=2, scoring="roc_auc"
+)
 search.fit([f"{['hadoop', 'spark', 'pig', 'spark'][i % 4]} w{i % 3} v{i % 5}" for i in range(12)], np.arange(12) % 2)
 show("cross_validator", search.predict(["spark i j k", "mapreduce spark", "apache hadoop"]))
 line = np.arange(200) % 17
 # The least of the penalties that the test draws.
-show("random_hyperparameters", make_pipeline(pre.StandardScaler(), Ridge(200 * 0.01209)).fit(np.c_[line], 5 + 2 * line).predict([[8]]))
+show(
+    "random_hyperparameters",
+    make_pipeline(pre.StandardScaler(), Ridge(200 * 0.01209)).fit(np.c_[line], 5 + 2 * line).predict([[8]]),
+)
 
 i = np.arange(60)
 x = i * 7 % 23
@@ -50,14 +61,18 @@ rows, new = np.c_[x, y], [[2, 3], [10, 8], [20, 16], [12, 1]]
 number, two = x + 2 * y + i % 11, x + i % 9 > 14
 three = number // 14 % 3
 # Two classes of a multinomial model have half of the coefficients each, which halves l2.
-show("logistic_regression", [log_loss(two, logistic(0.24, l2).fit(rows, two).predict_proba(rows)) for l2 in (0.06, 0.03)])
+show(
+    "logistic_regression", [log_loss(two, logistic(0.24, l2).fit(rows, two).predict_proba(rows)) for l2 in (0.06, 0.03)]
+)
 model = logistic(0.24, 0.06).fit(rows, three)
 show("multiclass_logistic_regression", log_loss(three, model.predict_proba(rows)), model.predict(new))
 model = OneVsRestClassifier(LogisticRegression(C=np.inf, tol=1e-12)).fit(rows, three)
 show("one_vs_rest", model.predict(new), np.max([one.predict_proba(new)[:, 1] for one in model.estimators_], axis=0))
 grid = [
     ElasticNet(l1 + l2, l1_ratio=l1 / (l1 + l2), fit_intercept=intercept, tol=1e-13)
-    for l2 in (0.1, 0.01) for intercept in (False, True) for l1 in (0, 0.05, 0.1)
+    for l2 in (0.1, 0.01)
+    for intercept in (False, True)
+    for l1 in (0, 0.05, 0.1)
 ]
 errors = [root_mean_squared_error(number[48:], model.fit(rows[:48], number[:48]).predict(rows[48:])) for model in grid]
 show("train_validation_split", min(errors), grid[np.argmin(errors)].fit(rows, number).predict(new))
@@ -69,7 +84,10 @@ show("select", f_classif(np.c_[x, y, i % 9, i % 2], two)[1])
 show("vector_indexer", [len(values) for values in pre.OrdinalEncoder().fit(np.c_[x, i % 10 / 2, i % 11]).categories_])
 
 g, c, four = two, y % 3, np.c_[i % 9, i % 2, x, y]
-show("select of u v x y", *(kind.fit(four, g).get_support() for kind in [SelectFpr(alpha=0.1), SelectFdr(alpha=0.2), SelectFwe(alpha=0.2)]))
+show(
+    "select of u v x y",
+    *(kind.fit(four, g).get_support() for kind in [SelectFpr(alpha=0.1), SelectFdr(alpha=0.2), SelectFwe(alpha=0.2)]),
+)
 show("mutual information of u v x y", [mutual_info_score(column, g) for column in four.T])
 show("corr", stats.pearsonr(x, y))
 show("spearman", stats.spearmanr(x, y))

@@ -13,7 +13,11 @@ from .common import MOMENT, THREE, Content, makes
 
 
 def avro(fields: Mapping[str, object], rows: Sequence[object], codec: str = "null") -> bytes:
-    schema: dict[str, object] = {"type": "record", "name": "Row", "fields": [{"name": name, "type": kind} for name, kind in fields.items()]}
+    schema: dict[str, object] = {
+        "type": "record",
+        "name": "Row",
+        "fields": [{"name": name, "type": kind} for name, kind in fields.items()],
+    }
     return avro_of(schema, rows, codec)
 
 
@@ -28,7 +32,10 @@ def logical(kind: object, name: str, **more: object) -> dict[str, object]:
 
 
 WEATHER = {"station": "string", "time": "long", "temp": ["null", "int"]}
-RECORDS: list[dict[str, object]] = [{"station": "Ulm", "time": 1767607872, "temp": -3}, {"station": "", "time": -1, "temp": None}]
+RECORDS: list[dict[str, object]] = [
+    {"station": "Ulm", "time": 1767607872, "temp": -3},
+    {"station": "", "time": -1, "temp": None},
+]
 
 
 def _avro_codec(name: str) -> Callable[[], bytes]:
@@ -54,7 +61,17 @@ def plain_types() -> bytes:
         "after": ["string", "null"],
         "nothing": "null",
     }
-    first = {"yes": True, "i": -(2**31), "l": 2**63 - 1, "f": 0.5, "d": 0.1, "s": "größe", "b": b"abc", "suit": "HEARTS", "after": "x"}
+    first = {
+        "yes": True,
+        "i": -(2**31),
+        "l": 2**63 - 1,
+        "f": 0.5,
+        "d": 0.1,
+        "s": "größe",
+        "b": b"abc",
+        "suit": "HEARTS",
+        "after": "x",
+    }
     second = {"yes": False, "i": 0, "l": -1, "f": -1.25, "d": 1e300, "s": "", "b": b"", "suit": "CLUBS", "after": None}
     return avro(fields, [first, second])
 
@@ -94,13 +111,21 @@ def rare_types() -> bytes:
 @makes("several_types.avro")
 def several_types() -> bytes:
     """A union of more than null and one other type."""
-    return avro({"id": "long", "x": ["null", "long", "string"]}, [{"id": 1, "x": 5}, {"id": 2, "x": "five"}, {"id": 3, "x": None}])
+    return avro(
+        {"id": "long", "x": ["null", "long", "string"]},
+        [{"id": 1, "x": 5}, {"id": 2, "x": "five"}, {"id": 3, "x": None}],
+    )
 
 
 @makes("nested.avro")
 def avro_nested() -> bytes:
     """Records in records, lists, maps, and a named type that is used twice."""
-    place = {"type": "record", "name": "Place", "namespace": "org.example", "fields": [{"name": "city", "type": ["null", "string"]}]}
+    place = {
+        "type": "record",
+        "name": "Place",
+        "namespace": "org.example",
+        "fields": [{"name": "city", "type": ["null", "string"]}],
+    }
     tags = {"type": "array", "items": "string"}
     stock = {"type": "map", "values": "long"}
     fields = {"id": "long", "home": place, "work": ["null", "org.example.Place"], "tags": tags, "stock": stock}
@@ -132,7 +157,9 @@ def grown() -> Content:
     first = avro({"id": "int", "x": "float"}, [{"id": 1, "x": 0.5}])
     return {
         "1.avro": first,
-        "2.avro": avro({"id": "long", "x": "double", "note": ["null", "string"]}, [{"id": 2**40, "x": 0.1, "note": "new"}]),
+        "2.avro": avro(
+            {"id": "long", "x": "double", "note": ["null", "string"]}, [{"id": 2**40, "x": 0.1, "note": "new"}]
+        ),
     }
 
 
@@ -164,7 +191,9 @@ def packed_feather() -> bytes:
 @makes("two_numbers.avro")
 def two_numbers() -> bytes:
     """A union of a whole number and a fraction."""
-    return avro({"id": "long", "x": ["null", "long", "double"]}, [{"id": 1, "x": 5}, {"id": 2, "x": 0.5}, {"id": 3, "x": None}])
+    return avro(
+        {"id": "long", "x": ["null", "long", "double"]}, [{"id": 1, "x": 5}, {"id": 2, "x": 0.5}, {"id": 3, "x": None}]
+    )
 
 
 @makes("no_records.avro")

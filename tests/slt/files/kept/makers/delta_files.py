@@ -24,11 +24,21 @@ def protocol(*features: str) -> dict[str, object]:
     """Without features a table of the first version."""
     if not features:
         return {"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}
-    return {"protocol": {"minReaderVersion": 3, "minWriterVersion": 7, "readerFeatures": [*features], "writerFeatures": [*features]}}
+    return {
+        "protocol": {
+            "minReaderVersion": 3,
+            "minWriterVersion": 7,
+            "readerFeatures": [*features],
+            "writerFeatures": [*features],
+        }
+    }
 
 
 def add(path: str, data: bytes, parts: Mapping[str, str | None] | None = None, **more: object) -> dict[str, object]:
-    return {"add": {"path": path, "partitionValues": parts or {}, "size": len(data), "modificationTime": 0} | {"dataChange": True, **more}}
+    return {
+        "add": {"path": path, "partitionValues": parts or {}, "size": len(data), "modificationTime": 0}
+        | {"dataChange": True, **more}
+    }
 
 
 def remove(path: str) -> dict[str, object]:
@@ -38,7 +48,8 @@ def remove(path: str) -> dict[str, object]:
 def delta(commits: Mapping[int, Sequence[object]], files: dict[str, bytes]) -> Content:
     """A table by its commits and files."""
     log = {
-        f"_delta_log/{version:020}.json": "".join(json.dumps(action) + "\n" for action in actions) for version, actions in commits.items()
+        f"_delta_log/{version:020}.json": "".join(json.dumps(action) + "\n" for action in actions)
+        for version, actions in commits.items()
     }
     return files | {path: text.encode() for path, text in log.items()}
 
@@ -72,7 +83,9 @@ def delta_parts() -> Content:
         dict.fromkeys(("day", "shop", "town")),
     ]
     files = {f"town=a%20b%2F{n}/{n}.parquet": numbers(n) for n in range(3)}
-    adds = [add(path.replace("%", "%25"), data, parts) for (path, data), parts in zip(files.items(), values, strict=True)]
+    adds = [
+        add(path.replace("%", "%25"), data, parts) for (path, data), parts in zip(files.items(), values, strict=True)
+    ]
     return delta({0: [protocol(), meta(fields, "day", "shop", "town"), *adds]}, files)
 
 
@@ -81,8 +94,16 @@ def delta_part_types() -> Content:
     """Partitions by a truth value, a decimal, a fraction and times."""
     kinds = {"yes": "boolean", "price": "decimal(10,2)", "share": "double", "at": "timestamp", "here": "timestamp_ntz"}
     fields, data = [ID, *(field(name, kind) for name, kind in kinds.items())], numbers(1)
-    values = {"yes": "true", "price": "12.30", "share": "0.5", "at": "2026-01-05T10:11:12.123456Z", "here": "2026-01-05 10:11:12"}
-    return delta({0: [protocol("timestampNtz"), meta(fields, *kinds), add("1.parquet", data, values)]}, {"1.parquet": data})
+    values = {
+        "yes": "true",
+        "price": "12.30",
+        "share": "0.5",
+        "at": "2026-01-05T10:11:12.123456Z",
+        "here": "2026-01-05 10:11:12",
+    }
+    return delta(
+        {0: [protocol("timestampNtz"), meta(fields, *kinds), add("1.parquet", data, values)]}, {"1.parquet": data}
+    )
 
 
 @makes("delta_checkpoint")
@@ -91,7 +112,13 @@ def delta_checkpoint() -> Content:
     one, two, three = numbers(1), numbers(2), numbers(3)
     texts = pa.map_(pa.string(), pa.string())
     shape = pa.struct(
-        {"path": pa.string(), "partitionValues": texts, "size": pa.int64(), "modificationTime": pa.int64(), "dataChange": pa.bool_()}
+        {
+            "path": pa.string(),
+            "partitionValues": texts,
+            "size": pa.int64(),
+            "modificationTime": pa.int64(),
+            "dataChange": pa.bool_(),
+        }
     )
     form = pa.struct({"provider": pa.string(), "options": texts})
     about = {
@@ -105,8 +132,14 @@ def delta_checkpoint() -> Content:
     schema = pa.schema({"protocol": terms, "metaData": pa.struct(about | {"createdTime": pa.int64()}), "add": shape})
     actions = [protocol(), meta([ID]), add("1.parquet", one), add("2.parquet", two)]
     name = f"_delta_log/{1:020}.checkpoint.parquet"
-    files = {name: written(pa.Table.from_pylist(actions, schema)), "_delta_log/_last_checkpoint": b'{"version":1,"size":4}'}
-    return delta({2: [remove("1.parquet"), add("3.parquet", three)]}, files | {"1.parquet": one, "2.parquet": two, "3.parquet": three})
+    files = {
+        name: written(pa.Table.from_pylist(actions, schema)),
+        "_delta_log/_last_checkpoint": b'{"version":1,"size":4}',
+    }
+    return delta(
+        {2: [remove("1.parquet"), add("3.parquet", three)]},
+        files | {"1.parquet": one, "2.parquet": two, "3.parquet": three},
+    )
 
 
 @makes("delta_renamed")
@@ -116,7 +149,9 @@ def delta_renamed() -> Content:
     fields = [field("Order ID", "long", **marks[0]), field("town", "string", **marks[1])]
     data = written(pa.table({"col-1": [1, 2], "col-2": ["Ulm", "Bonn"], "col-3": [0, 0]}))
     configuration = {"delta.columnMapping.mode": "name", "delta.columnMapping.maxColumnId": "3"}
-    return delta({0: [protocol("columnMapping"), meta(fields, **configuration), add("1.parquet", data)]}, {"1.parquet": data})
+    return delta(
+        {0: [protocol("columnMapping"), meta(fields, **configuration), add("1.parquet", data)]}, {"1.parquet": data}
+    )
 
 
 @makes("delta_deleted")
@@ -127,7 +162,9 @@ def delta_deleted() -> Content:
     vector = struct.pack("<IQI", 1681511377, 1, 0) + bitmap
     vector += bytes(-len(vector) % 4)
     about = {"storageType": "i", "pathOrInlineDv": z85(vector), "sizeInBytes": len(vector), "cardinality": 2}
-    commits = {0: [protocol("deletionVectors"), meta([ID], **{"delta.enableDeletionVectors": "true"}), add("1.parquet", data)]}
+    commits = {
+        0: [protocol("deletionVectors"), meta([ID], **{"delta.enableDeletionVectors": "true"}), add("1.parquet", data)]
+    }
     commits[1] = [remove("1.parquet"), add("1.parquet", data, deletionVector=about)]
     return delta(commits, {"1.parquet": data})
 
@@ -152,15 +189,27 @@ def delta_changes() -> Content:
     """A table that also keeps what changed: files that are no rows of it."""
     data, change = numbers(1), numbers(1, _change_type=["insert"])
     commits = {0: [protocol(), meta([ID], **{"delta.enableChangeDataFeed": "true"}), add("1.parquet", data)]}
-    commits[0] += [{"cdc": {"path": "_change_data/c.parquet", "partitionValues": {}, "size": len(change), "dataChange": False}}]
+    commits[0] += [
+        {"cdc": {"path": "_change_data/c.parquet", "partitionValues": {}, "size": len(change), "dataChange": False}}
+    ]
     return delta(commits, {"1.parquet": data, "_change_data/c.parquet": change})
 
 
 @makes("delta_clustered")
 def delta_clustered() -> Content:
     """Features that only writers must know, a stream's mark, and a file that was packed into another, as Databricks leaves them."""
-    terms = {"minReaderVersion": 1, "minWriterVersion": 7, "writerFeatures": ["clustering", "domainMetadata", "rowTracking"]}
-    mark = {"domainMetadata": {"domain": "delta.clustering", "configuration": '{"clusteringColumns":[["id"]]}', "removed": False}}
+    terms = {
+        "minReaderVersion": 1,
+        "minWriterVersion": 7,
+        "writerFeatures": ["clustering", "domainMetadata", "rowTracking"],
+    }
+    mark = {
+        "domainMetadata": {
+            "domain": "delta.clustering",
+            "configuration": '{"clusteringColumns":[["id"]]}',
+            "removed": False,
+        }
+    }
     one, two = numbers(1, 2), numbers(2, 1)
     commits: dict[int, list[object]] = {
         0: [{"protocol": terms}, meta([ID]), mark, {"txn": {"appId": "stream", "version": 4}}, add("1.parquet", one)],

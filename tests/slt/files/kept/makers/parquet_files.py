@@ -74,7 +74,10 @@ def byte_decimals() -> bytes:
 def moments() -> bytes:
     """Times of each unit, with a time zone and without."""
     units = {unit: pa.array([MOMENT], pa.timestamp(unit)) for unit in ("ms", "us", "ns")}
-    zones = {"utc": pa.array([MOMENT], pa.timestamp("us", "UTC")), "berlin": pa.array([MOMENT], pa.timestamp("us", "Europe/Berlin"))}
+    zones = {
+        "utc": pa.array([MOMENT], pa.timestamp("us", "UTC")),
+        "berlin": pa.array([MOMENT], pa.timestamp("us", "Europe/Berlin")),
+    }
     out = io.BytesIO()
     pq.write_table(pa.table(units | zones), out)
     return out.getvalue()
@@ -148,7 +151,14 @@ def _codec(name: str, page: str) -> Callable[[], bytes]:
     return lambda: written(THREE, compression=name, data_page_version=page)
 
 
-for _name, _page in {"none": "1.0", "snappy": "1.0", "gzip": "2.0", "brotli": "1.0", "zstd": "2.0", "lz4": "2.0"}.items():
+for _name, _page in {
+    "none": "1.0",
+    "snappy": "1.0",
+    "gzip": "2.0",
+    "brotli": "1.0",
+    "zstd": "2.0",
+    "lz4": "2.0",
+}.items():
     makes(f"packed_{_name}.parquet")(_codec(_name, _page))
 
 
@@ -200,7 +210,9 @@ def indexed() -> bytes:
     """Bloom filters, an index of pages and checksums."""
     table = pa.table({"id": range(0, 200, 2), "city": [f"city {n % 20}" for n in range(100)]})
     blooms = {"id": {"ndv": 100, "fpp": 0.1}, "city": {"ndv": 20, "fpp": 0.1}}
-    return written(table, write_page_index=True, write_page_checksum=True, max_rows_per_page=10, bloom_filter_options=blooms)
+    return written(
+        table, write_page_index=True, write_page_checksum=True, max_rows_per_page=10, bloom_filter_options=blooms
+    )
 
 
 @makes("no_rows.parquet")
@@ -279,7 +291,10 @@ def secret_column() -> bytes:
 def grown_parquet() -> Content:
     """A folder for each year: the second file has its columns in another order, one more, and longer numbers."""
     first = written(pa.table({"id": pa.array([1], pa.int32()), "x": [1]}))
-    return {"year=2025/a.parquet": first, "year=2026/a.parquet": written(pa.table({"note": ["new"], "x": [0.5], "id": [2**40]}))}
+    return {
+        "year=2025/a.parquet": first,
+        "year=2026/a.parquet": written(pa.table({"note": ["new"], "x": [0.5], "id": [2**40]})),
+    }
 
 
 @makes("ids.parquet")
