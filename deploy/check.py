@@ -1,9 +1,10 @@
-"""The part of check.sh that looks across files, and takes out of them what a validator can read: check.py WORK SCHEMA."""
+"""Runs the cross-file checks of check.sh and extracts input for its validators: check.py WORK SCHEMA."""
 
 import json
 import re
 import sys
 from pathlib import Path
+from typing import Any
 
 import jsonschema
 import yaml
@@ -12,22 +13,25 @@ WORK = Path(sys.argv[1])
 SUFFIXES = {"gauge": [""], "counter": ["_total"], "info": ["_info"], "histogram": ["_bucket", "_sum", "_count"]}
 
 
-def read(file):
+def read(file: str | Path) -> str:
+    """Returns the text of a UTF-8 file."""
     return Path(file).read_text(encoding="utf-8")
 
 
-def refuse(what, names):
+def refuse(what: str, names: set[str]) -> None:
+    """Exits with an error that lists the offending names, if there are any."""
     if names:
         sys.exit(f"{what}: {', '.join(sorted(names))}")
 
 
-def cloud_init():
+def cloud_init() -> None:
+    """Validates the cloud-init file against its schema and extracts its commands for shellcheck."""
     config = yaml.safe_load(re.sub(r"\$\{\w+\}", "true", read("vm/cloud-init.yaml")))
     jsonschema.Draft4Validator(json.loads(read(sys.argv[2]))).validate(config)
     (WORK / "runcmd.sh").write_text("\n".join(["#!/bin/sh", *config["runcmd"]]))
 
 
-def pods(objects):
+def pods(objects: list[dict[str, Any]]) -> None:
     """Schemas know neither which variables are set nor which volumes there are."""
     maps = {o["metadata"]["name"]: o["data"] for o in objects if o["kind"] == "ConfigMap"}
     for spec in (o["spec"] for o in objects if "template" in o.get("spec", {})):
@@ -45,7 +49,7 @@ def pods(objects):
             refuse("no such volume", {mount["name"] for mount in container["volumeMounts"]} - volumes)
 
 
-def as_autoscaler(scaler):
+def as_autoscaler(scaler: dict[str, Any]) -> dict[str, Any]:
     """KEDA's schema is not at hand; that of the object which it makes is."""
     spec = scaler["spec"]
     return {
@@ -61,7 +65,8 @@ def as_autoscaler(scaler):
     }
 
 
-def alerts():
+def alerts() -> None:
+    """Checks that every alert is tested both silent and firing."""
     rules = [rule for group in yaml.safe_load(read("monitoring/rules.yaml"))["groups"] for rule in group["rules"]]
     cases = [
         case for test in yaml.safe_load(read("monitoring/rules.test.yaml"))["tests"] for case in test["alert_rule_test"]
@@ -70,7 +75,8 @@ def alerts():
     refuse("not tested both silent and firing", {rule["alert"] for rule in rules} - tested)
 
 
-def queries(scaler):
+def queries(scaler: dict[str, Any]) -> None:
+    """Writes the queries of the dashboard and the autoscaler as recording rules, so that promtool can check them."""
     panels = json.loads(read("monitoring/dashboard.json"))["panels"]
     found = [
         target["expr"].replace("$__rate_interval", "5m") for panel in panels for target in panel.get("targets", [])
@@ -80,13 +86,15 @@ def queries(scaler):
     (WORK / "queries.yaml").write_text(yaml.safe_dump({"groups": [{"name": "queries", "rules": rules}]}))
 
 
-def metrics(scaler):
+def metrics(scaler: dict[str, Any]) -> None:
+    """Checks that the alerts, the dashboard and the autoscaler use only documented metrics."""
     rows = re.findall(rf"^\| `(sheaf_\w+)` \| ({'|'.join(SUFFIXES)}) \|", read("../docs/metrics.md"), re.MULTILINE)
     used = re.findall(r"\bsheaf_\w+", read("monitoring/rules.yaml") + read("monitoring/dashboard.json") + str(scaler))
     refuse("not in docs/metrics.md", set(used) - {name + suffix for name, kind in rows for suffix in SUFFIXES[kind]})
 
 
-def main():
+def main() -> None:
+    """Runs all checks and writes the extracted files to the work directory."""
     objects = list(yaml.safe_load_all(read(WORK / "example.yaml")))
     (scaler,) = (o for o in objects if o["kind"] == "ScaledObject")
     (WORK / "built-in.yaml").write_text(yaml.safe_dump_all(as_autoscaler(o) if o is scaler else o for o in objects))

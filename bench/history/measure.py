@@ -3,10 +3,11 @@
     pip install duckdb==2.0.1 polars==2.2.0
     python measure.py PROGRAM [--times N] [--rounds N] [--folder FOLDER]
 
-Prints CPU seconds of all processes and wall time, the median of rounds in which each runs once, and whether all nine features are the same.
-It measures twice: the features alone, which the peers keep in memory and a job as canonical shards in its store; and the same written
-to Parquet files. The peers run in this process, which is started and warm. So is the cluster of `sheaf submit`, whose time is that of
-client, coordinator and worker; `sheaf run` starts its own. Both include what every job does: planning, its log and a profile of the rows.
+Prints CPU seconds of all processes and wall time, the median of rounds in which each runs once, and whether all nine
+features are the same. It measures twice: the features alone, which the peers keep in memory and a job as canonical
+shards in its store; and the same written to Parquet files. The peers run in this process, which is started and warm. So
+is the cluster of `sheaf submit`, whose time is that of client, coordinator and worker; `sheaf run` starts its own. Both
+include what every job does: planning, its log and a profile of the rows.
 """
 
 import argparse
@@ -25,7 +26,7 @@ import polars as pl
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tpch"))
-import measuring
+import measuring  # noqa: E402
 
 DAYS = [7, 30, 90]
 JOB = """version: 1
@@ -63,7 +64,8 @@ def with_duckdb(folder: pathlib.Path, connection: duckdb.DuckDBPyConnection, wri
             f"sum(e.minutes) {within} sum_{days}",
             f"max(e.minutes) {within} max_{days}",
         ]
-    query = f"""SELECT r.customer_id, r.as_of, {", ".join(columns)} FROM '{folder}/months.parquet' r LEFT JOIN '{folder}/events.parquet' e
+    query = f"""SELECT r.customer_id, r.as_of, {", ".join(columns)}
+        FROM '{folder}/months.parquet' r LEFT JOIN '{folder}/events.parquet' e
         ON e.customer_id = r.customer_id AND e."at" < r.as_of AND e."at" >= r.as_of - INTERVAL 90 DAY GROUP BY ALL"""
     connection.execute(
         f"COPY ({query}) TO '{folder}/duckdb.parquet'" if writes else f"CREATE OR REPLACE TABLE kept AS {query}"
@@ -105,7 +107,10 @@ def contenders(
 
 
 def spent(cluster: measuring.Cluster) -> float:
-    """CPU seconds so far of this process, of its children that have ended, and of the cluster's (by Linux's clock of a process)."""
+    """Returns the CPU seconds so far of this process, its finished children and the cluster.
+
+    The cluster's time comes from Linux's per-process CPU clocks.
+    """
     usages = [resource.getrusage(whose) for whose in [resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN]]
     return sum(usage.ru_utime + usage.ru_stime for usage in usages) + sum(
         time.clock_gettime(~server.pid << 3 | 2) for server in cluster.servers

@@ -15,9 +15,10 @@ import timeit
 from collections.abc import Callable
 
 import pandas as pd
+from sklearn.datasets import load_iris
+
 import sheaf
 from sheaf.estimators import LogisticRegression
-from sklearn.datasets import load_iris
 
 PROGRAM = os.environ.get("SHEAF_PROGRAM") or str(pathlib.Path(sys.executable).with_name("sheaf"))
 JOB = "sheaf-demo/card-fraud/job.yaml"

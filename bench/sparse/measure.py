@@ -4,7 +4,8 @@
     python measure.py PROGRAM [clicks|texts|profile|wide]... [--rows N]
 
 Prints CPU seconds of all processes, wall time and test AUC. Every measurement reads Parquet and ends with its result.
-`wide`, only where it is named, trains on 10,000,000 rows hashed into 2^20 columns and prints each worker's peak memory (Linux).
+`wide`, only where it is named, trains on 10,000,000 rows hashed into 2^20 columns and prints each worker's peak memory
+(Linux).
 """
 
 import argparse

@@ -19,7 +19,7 @@ from sklearn.metrics import roc_auc_score
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
-from higgs import read
+from higgs import read  # noqa: E402
 
 
 def cpu() -> float:

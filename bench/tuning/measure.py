@@ -4,8 +4,8 @@
     python measure.py PROGRAM penalties [ROWS]     5 folds x 20 penalties of a logistic regression
     python measure.py PROGRAM trees [ROWS]         30 trials of boosted trees by validation rows
 
-Prints CPU seconds of all processes and wall time from Parquet to the winner trained again, and its AUC of the same test rows, which
-is not timed. All run on one thread, where they waste least, unless a line says otherwise.
+Prints CPU seconds of all processes and wall time from Parquet to the winner trained again, and its AUC of the same test
+rows, which is not timed. All run on one thread, where they waste least, unless a line says otherwise.
 """
 
 import json
@@ -105,7 +105,10 @@ def measure(works: dict[str, Callable[[], Found]], rounds: int = 1) -> None:
         runs[name].append((sum(os.times()[:4]) - cpu, time.monotonic() - began))
         if len(runs[name]) == rounds:
             cpus, walls = zip(*runs[name], strict=True)
-            times = f"{statistics.median(cpus):7.2f} CPU s ({min(cpus):.2f} to {max(cpus):.2f}) {statistics.median(walls):7.1f} s"
+            times = (
+                f"{statistics.median(cpus):7.2f} CPU s ({min(cpus):.2f} to {max(cpus):.2f}) "
+                f"{statistics.median(walls):7.1f} s"
+            )
             print(f"{name:28} {times}   AUC {found():.5f}", flush=True)
 
 

@@ -24,7 +24,8 @@ GLMNET = """
 library(glmnet); library(jsonlite)
 given <- fromJSON(commandArgs(TRUE)[1])
 fits <- lapply(c(0, 0.5), function(alpha) {
-  fit <- glmnet(given$x, given$y, family = "multinomial", alpha = alpha, lambda = 0.02, standardize = TRUE, thresh = 1e-18, maxit = 1e7)
+  fit <- glmnet(given$x, given$y, family = "multinomial", alpha = alpha, lambda = 0.02,
+                standardize = TRUE, thresh = 1e-18, maxit = 1e7)
   coefficients <- sapply(fit$beta, as.matrix)
   list(alpha = alpha, intercepts = as.numeric(fit$a0), coefficients = t(coefficients))
 })

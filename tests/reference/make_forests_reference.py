@@ -28,7 +28,10 @@ def one_tree():
 
 
 def missing(target):
-    """Shares of the last class where trees of one split are grown on ten 0, ten 1 and five missing values: of one row of each."""
+    """Returns the probability of the last class for a 0, a 1 and a missing value.
+
+    The trees have one split and are grown on ten 0s, ten 1s and five missing values.
+    """
     x = np.array([0.0] * 10 + [1.0] * 10 + [np.nan] * 5)[:, None]
     forest = ExtraTreesClassifier(MANY, max_depth=1, random_state=0).fit(x, target)
     return forest.predict_proba(x[[0, 10, 20]])[:, -1].tolist()
@@ -42,7 +45,10 @@ def constant():
 
 
 def powers():
-    """The same forest's accuracy where 60 numbers that double every second time take turns in three classes: drawn thresholds part few from many."""
+    """Returns the forest's training accuracy on 60 numbers that double every second row.
+
+    The rows cycle through three classes. Random thresholds separate a few rows from many.
+    """
     x = 2.0 ** (np.arange(60) // 2) * np.where(np.arange(60) % 2 == 0, 1.0, 1.5)
     x, y = x[:, None], np.arange(60) % 3
     return ExtraTreesClassifier(20, random_state=0).fit(x, y).score(x, y)

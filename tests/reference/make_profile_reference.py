@@ -11,7 +11,6 @@ import json
 import numpy as np
 import pandas as pd
 import scipy.stats
-
 from lcg import Lcg
 
 ROWS = 3_000

@@ -1,4 +1,4 @@
-"""Prints what scikit-learn and SciPy give for tests/tests/spark_examples.rs, where the value is not that of Spark's guide.
+"""Prints scikit-learn's and SciPy's values for tests/tests/spark_examples.rs, where they are not from Spark's guide.
 
 python tests/reference/make_spark_examples.py
 """

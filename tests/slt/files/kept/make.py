@@ -3,7 +3,8 @@
 
     python make.py [WORD]     WORD: only files whose name holds it
 
-Needs `pip install pyarrow fastavro cramjam backports.zstd`. The scripts above say which rows pyarrow, fastavro or DuckDB read.
+Needs `pip install pyarrow fastavro cramjam backports.zstd`. The scripts above say which rows pyarrow, fastavro or
+DuckDB read.
 """
 
 import sys

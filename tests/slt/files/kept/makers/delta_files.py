@@ -144,7 +144,7 @@ def delta_checkpoint() -> Content:
 
 @makes("delta_renamed")
 def delta_renamed() -> Content:
-    """Columns that were renamed: the files keep the first names, the log has the last ones. A dropped one stays in the file."""
+    """Renamed columns: the files keep the old names and the log has the new. A dropped column stays in the file."""
     marks = [{"delta.columnMapping.id": n, "delta.columnMapping.physicalName": f"col-{n}"} for n in (1, 2)]
     fields = [field("Order ID", "long", **marks[0]), field("town", "string", **marks[1])]
     data = written(pa.table({"col-1": [1, 2], "col-2": ["Ulm", "Bonn"], "col-3": [0, 0]}))
@@ -197,7 +197,7 @@ def delta_changes() -> Content:
 
 @makes("delta_clustered")
 def delta_clustered() -> Content:
-    """Features that only writers must know, a stream's mark, and a file that was packed into another, as Databricks leaves them."""
+    """Writer-only features, a streaming transaction marker and a compacted file, as Databricks leaves them."""
     terms = {
         "minReaderVersion": 1,
         "minWriterVersion": 7,
