@@ -16,7 +16,7 @@ work=$here/.work
 target=${CARGO_TARGET_DIR:-$root/target}
 if [ -z "${TPCH:-}" ]; then
   TPCH=$target/release/examples/tpch
-  [ -x "$TPCH" ] || cargo build --release --manifest-path "$root/Cargo.toml" -p sheaf-tests --example tpch
+  [ -x "$TPCH" ] || cargo build --release --manifest-path "$root/Cargo.toml" -p sheaf-tests --features tools --example tpch
 fi
 if [ -z "${SHEAF:-}" ]; then
   SHEAF=$target/release/sheaf

@@ -1,6 +1,6 @@
 //! What a decision costs with 1,000 workers and 100,000 shards: steps, kills, joins. Prints, for each kind
 //! of event, how many there were and the nanoseconds of each, and the memory of the process.
-//! `cargo run --release -p sheaf-cluster --example scale`
+//! `cargo run --release -p sheaf-cluster --features tools --example scale`
 
 #![expect(clippy::disallowed_methods, reason = "a measurement looks at the clock; the engine does not")]
 

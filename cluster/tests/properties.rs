@@ -2,11 +2,9 @@
 //! step, cancels, new leaders. The world checks every command against a plain model of its own
 //! (`world/mod.rs`); then the network calms and everything must come to its end.
 
-mod world;
-
+use crate::world::{Op, World};
 use proptest::prelude::*;
 use sheaf_cluster::Term;
-use world::{Op, World};
 
 fn op() -> impl Strategy<Value = Op> {
     let pick = any::<u16>;

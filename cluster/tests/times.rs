@@ -1,9 +1,7 @@
 //! What the engine is worth in time: stragglers, stopped workers, joiners, poison shards and chaos, in a
 //! cluster whose every millisecond is simulated. `-- --nocapture` shows the figures.
 
-mod clockwork;
-
-use clockwork::{Clockwork, Work};
+use crate::clockwork::{Clockwork, Work};
 use proptest::prelude::*;
 use sheaf_cluster::{Options, What, WorkerId};
 

@@ -1,12 +1,10 @@
 //! A learner of trees takes text, declared codes and missing values as they are; its task follows from its parameters.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod fitting;
-
 use std::sync::Arc;
 
+use crate::fitting::{encode, errors, fit, job, shards};
 use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, RecordBatch, StringArray};
-use fitting::{encode, errors, fit, job, shards};
 use serde_json::{Value, json};
 use sheaf_dataflow::pipeline::Fitting;
 use sheaf_dataflow::view::View;

@@ -2,14 +2,12 @@
 //! link, not through DataFusion.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod support;
-
 use std::os::unix::fs::symlink;
 
+use crate::support::*;
 use serde_json::json;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::{Remote, StoreOptions, Stores};
-use support::*;
 
 fn with_bucket(folder: &Folder) -> Stores {
     let access = serde_json::from_value(json!({"endpoint": "http://127.0.0.1:9", "allow_http": true})).unwrap();

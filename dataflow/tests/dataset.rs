@@ -2,12 +2,11 @@
 //! materialised depends on the rows alone.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod support;
-
 use std::io::{Seek, Write};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use crate::support::*;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::Int64Type;
@@ -20,7 +19,6 @@ use sheaf_dataflow::plan::{self, Needs, Planned};
 use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::sink;
 use sheaf_learn::hash;
-use support::*;
 
 const QUERY: &str = "SELECT id, amount * 2 + 1 AS twice, upper(category) AS category, flag, day, at, \
      extract(hour FROM at) AS hour, CASE WHEN amount < 0 THEN 'low' ELSE category END AS kind \

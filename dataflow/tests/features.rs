@@ -2,17 +2,16 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod checks;
-mod fitting;
 
 use std::sync::Arc;
 
+use crate::fitting::{encode, errors, fit, job, measure, session, shards};
 use arrow::array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, StringArray, TimestampNanosecondArray,
 };
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow::record_batch::RecordBatch;
 use checks::wrong_checks;
-use fitting::{encode, errors, fit, job, measure, session, shards};
 use serde_json::{Value, json};
 use sheaf_dataflow::features::{FitError, Op};
 use sheaf_dataflow::pipeline::{Fitting, Pipeline, profile_warnings};

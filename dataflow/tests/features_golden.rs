@@ -1,13 +1,11 @@
 //! Feature steps against scikit-learn and pandas (`tests/reference/make_features_reference.py`).
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod fitting;
-
 use std::sync::Arc;
 
+use crate::fitting::{encode, fit, job, shards};
 use arrow::array::{ArrayRef, BooleanArray, Date32Array, Float64Array, Int64Array, StringArray, TimestampNanosecondArray};
 use arrow::record_batch::RecordBatch;
-use fitting::{encode, fit, job, shards};
 use serde_json::{Value, json};
 use sheaf_dataflow::features::Op;
 use sheaf_dataflow::pipeline::Pipeline;

@@ -1,13 +1,11 @@
 //! Steps that learn from texts, from quantiles, powers and covariances, against scikit-learn 1.9.1, whose calls stand beside the values.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod fitting;
-
 use std::sync::Arc;
 
+use crate::fitting::{encode, fit, job, shards};
 use arrow::array::{ArrayRef, Float64Array, StringArray};
 use arrow::record_batch::RecordBatch;
-use fitting::{encode, fit, job, shards};
 use serde_json::{Value, json};
 use sheaf_dataflow::features::Op;
 use sheaf_dataflow::pipeline::Pipeline;

@@ -1,8 +1,6 @@
 //! Tables of every format have the same rows, and lake tables those that count.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod support;
-
 use std::fs::{self, File};
 use std::io::Write;
 use std::num::NonZeroUsize;
@@ -25,7 +23,7 @@ use sheaf_dataflow::reading;
 use sheaf_job::{ErrorKind, Format, Job, Table};
 use tokio::sync::watch;
 
-use support::{Folder, NOW_NS, write_parquet};
+use crate::support::{self, Folder, NOW_NS, write_parquet};
 
 fn question(folder: &Folder, path: &str, sql: &str) -> (Local, QueryRequest) {
     let options = LocalOptions { partitions: NonZeroUsize::new(2).unwrap(), memory_bytes: None };

@@ -1,13 +1,11 @@
 //! Targets of many classes: their order, what is refused, and predictions in the target's own type.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod fitting;
-
 use std::sync::Arc;
 
+use crate::fitting::{encode, errors, fit, job, session, shards};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int32Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int32Type};
-use fitting::{encode, errors, fit, job, session, shards};
 use serde_json::{Value, json};
 use sheaf_dataflow::score::{CompiledScorer, Scorer};
 use sheaf_dataflow::view::View;

@@ -1,10 +1,9 @@
 //! What planning accepts, refuses and says: queries, parameters, functions, files that do not fit.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod support;
-
 use std::sync::Arc;
 
+use crate::support::*;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, DictionaryArray, Float64Array, Int32Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type, TimestampMicrosecondType, TimestampNanosecondType};
 use serde_json::{Value, json};
@@ -13,7 +12,6 @@ use sheaf_dataflow::plan::{self, Needs};
 use sheaf_dataflow::types;
 use sheaf_job::{Job, JobError};
 use sheaf_learn::math;
-use support::*;
 
 fn small() -> Folder {
     let folder = Folder::new();

@@ -1,12 +1,10 @@
 //! Rows of a query: side by side in shards that end between queries, whatever files they came from, and in one segment.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod fitting;
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::support::{self, Folder, NOW_NS, concat, ids, meet, read_all, ready, write_parquet};
 use arrow::array::{ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::Int64Type;
 use serde_json::{Value, json};
@@ -15,7 +13,8 @@ use sheaf_dataflow::plan::{self, Needs};
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_dataflow::view::View;
 use sheaf_learn::shard::{EncodedShard, Segment};
-use support::{Folder, NOW_NS, concat, ids, meet, read_all, ready, write_parquet};
+
+use crate::fitting;
 
 const ROWS: i64 = 3_000;
 

@@ -2,8 +2,6 @@
 //! their places, limits.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod support;
-
 use std::num::NonZeroUsize;
 
 use arrow::util::pretty::pretty_format_batches;
@@ -14,7 +12,7 @@ use sheaf_dataflow::query::{QueryProgress, QueryRequest, RunQueries};
 use sheaf_job::{Param, Table};
 use tokio::sync::watch;
 
-use support::{Folder, NOW_NS, write_table};
+use crate::support::{self, Folder, NOW_NS, write_table};
 
 struct World {
     folder: Folder,

@@ -2,16 +2,15 @@
 //! only training needs.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod fitting;
 mod steps;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use crate::fitting::{encode, fit, job, session, shards};
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Float64Type};
 use arrow::record_batch::RecordBatch;
-use fitting::{encode, fit, job, session, shards};
 use serde_json::{Value, json};
 use sheaf_dataflow::score::{Passing, Scorer};
 use sheaf_dataflow::view::View;

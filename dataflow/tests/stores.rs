@@ -2,10 +2,9 @@
 //! server in this process. Then what our own store does on top: helpers, prefixes, pinned reads from S3.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod support;
-
 use std::sync::Arc;
 
+use crate::support::*;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -18,7 +17,6 @@ use s3s::service::S3ServiceBuilder;
 use serde_json::json;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::{Remote, StoreOptions, Stores};
-use support::*;
 
 /// A server with the bucket `bucket`; it ends with the test's runtime.
 async fn server(root: &std::path::Path) -> Remote {

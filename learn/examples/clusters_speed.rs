@@ -1,4 +1,4 @@
-//! Times k-means and logistic regression of many classes, all shards on one thread: `cargo run --release -p sheaf-learn --example
+//! Times k-means and logistic regression of many classes, all shards on one thread: `cargo run --release -p sheaf-learn --features tools --example
 //! clusters_speed [ROWS [COLUMNS [FILE]]]`. Figures are wall time of the fits, of k-means the means over eight seeds; FILE gets the rows as f32, row after
 //! row with the class last, for `bench/clusters/peer_sklearn.py`.
 

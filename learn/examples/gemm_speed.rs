@@ -1,4 +1,4 @@
-//! Products of f32 matrices: `cargo run --release -p sheaf-learn --example gemm_speed`. GFLOP/s of one thread by level.
+//! Products of f32 matrices: `cargo run --release -p sheaf-learn --features tools --example gemm_speed`. GFLOP/s of one thread by level.
 #![expect(clippy::disallowed_methods, reason = "it measures time")]
 
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! Times the kernels at every level of this machine: `cargo run --release -p sheaf-learn --example
+//! Times the kernels at every level of this machine: `cargo run --release -p sheaf-learn --features tools --example
 //! kernel_speed [COLUMNS [ROWS [LEVEL]]]`. Auto-vectorisation is brittle; a figure that doubles wants a look
 //! at the loop. Beside them a peer reads and sums the same columns and nothing else: what the memory gives
 //! this minute. With 4096 rows a shard the data stay in the cache, and no kernel waits for the memory.

@@ -1,4 +1,4 @@
-//! Times the elementary functions beside the standard library's: `cargo run --release -p sheaf-learn --example
+//! Times the elementary functions beside the standard library's: `cargo run --release -p sheaf-learn --features tools --example
 //! math_speed`. Nanoseconds a value, best of several passes over an array, one thread.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock and calls what it compares with")]

@@ -1,4 +1,4 @@
-//! Times a neural network, 28-256-256-1 with batches of 4096 rows, on one thread: `cargo run --release -p sheaf-learn --example mlp_speed
+//! Times a neural network, 28-256-256-1 with batches of 4096 rows, on one thread: `cargo run --release -p sheaf-learn --features tools --example mlp_speed
 //! [ROWS [EPOCHS]]`. `bench/mlp/peer_torch.py` does the same in PyTorch.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]

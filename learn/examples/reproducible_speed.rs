@@ -1,4 +1,4 @@
-//! Times exact sums beside plain ones: `cargo run --release -p sheaf-learn --example reproducible_speed`. Nanoseconds a
+//! Times exact sums beside plain ones: `cargo run --release -p sheaf-learn --features tools --example reproducible_speed`. Nanoseconds a
 //! row, best of several passes, one thread. The plain ones are what a query engine does: a sum in lanes, Welford's
 //! variance, sums of products for a correlation, and one number per group.
 

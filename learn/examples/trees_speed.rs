@@ -1,4 +1,4 @@
-//! Times boosted trees on one thread: `cargo run --release -p sheaf-learn --example trees_speed [ROWS [COLUMNS
+//! Times boosted trees on one thread: `cargo run --release -p sheaf-learn --features tools --example trees_speed [ROWS [COLUMNS
 //! [TREES [DEPTH]]]] [--leaves LEAVES] [--categories CATEGORIES] [--write FILE]`. First the kernels, then a whole fit step
 //! by step. Figures are CPU time of the thread, so that other work on the machine shows less. With `--leaves` trees grow
 //! leaf-wise; with `--categories` every column has so many of them. `--write` writes the rows as f32, row after row with

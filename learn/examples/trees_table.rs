@@ -1,4 +1,4 @@
-//! Fits a small table in one process: `cargo run --release -p sheaf-learn --example trees_table -- FILE`. The file's first
+//! Fits a small table in one process: `cargo run --release -p sheaf-learn --features tools --example trees_table -- FILE`. The file's first
 //! line is JSON: `algorithm`, `params`, `train` (how many of the rows are trained on, the first ones), `columns` (each a
 //! list of categories, or null where it is of numbers) and `classes`. A line a row follows: what the columns hold, numbers
 //! or places in their lists (`nan`: missing), and the target. Out come the predictions of the other rows, a line each;

@@ -1,9 +1,7 @@
 //! Shared passes beside single fits, decisions over more scores than there are cells, draws by row, and DeLong's test beside R.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod common;
-
-use common::{Lcg, Rows, assert_independent_of_workers, program, run};
+use crate::common::{Lcg, Rows, assert_independent_of_workers, program, run};
 use serde_json::{Value, json};
 use sheaf_learn::decision::scores::Scores;
 use sheaf_learn::decision::threshold::Threshold;

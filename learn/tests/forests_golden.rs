@@ -3,13 +3,13 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-mod common;
-
 use serde_json::{Value, json};
 use sheaf_learn::shard::{Column, EncodedShard, Schema};
 
+use crate::common;
+
 fn reference(name: &str) -> Value {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/reference/forests.json");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/reference/forests.json");
     let all: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
     all[name].clone()
 }

@@ -3,9 +3,7 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-mod common;
-
-use common::Lcg;
+use crate::common::{self, Lcg};
 use serde_json::{Value, json};
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
@@ -102,7 +100,7 @@ fn correlation(a: &[f64], b: &[f64]) -> f64 {
 
 #[test]
 fn scores_stand_in_the_order_of_scikit_learns() {
-    let path = format!("{}/../tests/reference/isolation.json", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../tests/reference/isolation.json", env!("CARGO_MANIFEST_DIR"));
     let reference: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
     let (columns, anomalies) = data();
     let (_, scores) = fit(&schema(&[]), &shards(&plain(&columns)), json!({"trees": 300, "seed": 1}));

@@ -24,7 +24,7 @@ struct Data {
 
 impl Data {
     fn csv(path: &str) -> Data {
-        let text = std::fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let text = std::fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         let mut lines = text.lines();
         let mut names: Vec<String> = lines.next().unwrap().split(',').map(str::to_owned).collect();
         names.pop();

@@ -3,11 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod common;
-
 use std::collections::BTreeMap;
 
-use common::{Lcg, Rows, assert_independent_of_workers, program, run, schema};
+use crate::common::{Lcg, Rows, assert_independent_of_workers, program, run, schema};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sheaf_learn::math;

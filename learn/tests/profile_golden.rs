@@ -3,9 +3,7 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-mod common;
-
-use common::{Lcg, Rows, assert_independent_of_workers, program, run};
+use crate::common::{self, Lcg, Rows, assert_independent_of_workers, program, run};
 use serde_json::{Value, json};
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::program::ProgramSpec;
@@ -56,7 +54,7 @@ fn columns_are_what_pandas_says() {
     let program = program("profile", json!({"draw": {"seed": 1, "rows": 2 * ROWS}}), &NAMES);
     let found = assert_independent_of_workers(program.as_ref(), &rows.shards(64));
     let output: ProfileOutput = serde_json::from_value(found).unwrap();
-    let reference = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/reference/profile.json")).unwrap();
+    let reference = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/reference/profile.json")).unwrap();
     let reference: Value = serde_json::from_str(&reference).unwrap();
     assert_eq!(output.columns.iter().map(|column| column.name.as_str()).collect::<Vec<_>>(), NAMES);
     for column in &output.columns {

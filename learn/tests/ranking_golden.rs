@@ -3,9 +3,7 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-mod common;
-
-use common::Lcg;
+use crate::common::{self, Lcg};
 use serde_json::{Value, json};
 use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::query::{Ranked, runs};
@@ -104,7 +102,7 @@ fn schema(names: impl Iterator<Item = String>) -> Schema {
 }
 
 fn reference() -> Value {
-    let path = format!("{}/../tests/reference/ranking.json", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../tests/reference/ranking.json", env!("CARGO_MANIFEST_DIR"));
     serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 

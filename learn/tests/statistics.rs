@@ -2,11 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod common;
-
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::{Lcg, Rows, assert_independent_of_workers, program, run};
+use crate::common::{self, Lcg, Rows, assert_independent_of_workers, program, run};
 use serde_json::json;
 use sheaf_learn::hash::physical_row_id;
 use sheaf_learn::program::ProgramSpec;

@@ -3,11 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod common;
-
 use std::collections::BTreeMap;
 
-use common::Lcg;
+use crate::common::Lcg;
 use serde_json::{Value, json};
 use sheaf_learn::algorithm::Progress;
 use sheaf_learn::algorithms::gradient_boosting::from_params;

@@ -3,12 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod common;
-
 use serde_json::{Value, json};
 use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::shap::contributions;
+
+use crate::common;
 
 const FORESTS: [&str; 3] = ["random_forest", "extra_trees", "decision_tree"];
 

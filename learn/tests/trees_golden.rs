@@ -3,9 +3,7 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-mod common;
-
-use common::Lcg;
+use crate::common::{self, Lcg};
 use serde_json::{Value, json};
 use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 
@@ -90,7 +88,7 @@ fn fit(data: &Data, target: &[f64], categories: bool, params: Value) -> (Vec<f64
 }
 
 fn reference() -> Value {
-    let path = format!("{}/../tests/reference/trees.json", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../tests/reference/trees.json", env!("CARGO_MANIFEST_DIR"));
     serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 

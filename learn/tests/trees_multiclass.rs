@@ -3,9 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod common;
-
-use common::Lcg;
+use crate::common::{self, Lcg};
 use serde_json::{Value, json};
 use sheaf_learn::math;
 use sheaf_learn::model::Model;

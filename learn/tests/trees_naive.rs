@@ -4,9 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod common;
-
-use common::Lcg;
+use crate::common::Lcg;
 use serde_json::json;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};

@@ -1,5 +1,5 @@
 //! Times aggregates over floats beside DataFusion's own, in one process and one thread: `cargo run --release -p
-//! sheaf-tests --example aggregate_speed [ROWS]`. Seconds of CPU of a whole query over a table in memory, best of
+//! sheaf-tests --features tools --example aggregate_speed [ROWS]`. Seconds of CPU of a whole query over a table in memory, best of
 //! three, and their ratio. A build without optimised Arrow says nothing.
 
 use std::error::Error;

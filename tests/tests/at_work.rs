@@ -1,13 +1,9 @@
 //! A model after `publish`, with real processes. Figures and protocols beside other people's libraries are in `python/tests`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-#[path = "at_work/cleaning.rs"]
 mod cleaning;
-#[path = "at_work/registry.rs"]
 mod registry;
-#[path = "at_work/story.rs"]
 mod story;
-#[path = "at_work/triggers.rs"]
 mod triggers;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -1,6 +1,6 @@
 //! What is lost while rows are prepared by SQL, in the short form: workers before and behind what they exchange, the
 //! coordinator, a worker again and again; a query that is cancelled; a join of more than the workers' memory. Long
-//! forms: `cargo run -p sheaf-tests --bin faults -- rows`.
+//! forms: `cargo run -p sheaf-tests --features tools --bin faults -- rows`.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
 //! Two hundred random statements on clusters of different shapes: the rows are those of DuckDB. The long form is
-//! `cargo run -p sheaf-tests --bin queries`.
+//! `cargo run -p sheaf-tests --features tools --bin queries`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::PathBuf;

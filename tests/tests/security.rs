@@ -1,11 +1,8 @@
 //! Who gets in: every method of every service by every kind of caller, certificates, join tokens, renewal.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-#[path = "security/gate.rs"]
 mod gate;
-#[path = "security/processes.rs"]
 mod processes;
-#[path = "security/queries.rs"]
 mod queries;
 
 use std::io::{Read as _, Write as _};

@@ -3,7 +3,7 @@
 
 use sheaf_tests::simulation::{Mutation, many, run};
 
-/// Seeds of a test run; `cargo run -p sheaf-tests --bin simulate -- --seeds 10000` runs more.
+/// Seeds of a test run; `cargo run -p sheaf-tests --features tools --bin simulate -- --seeds 10000` runs more.
 const SEEDS: u64 = 300;
 
 #[test]

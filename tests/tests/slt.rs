@@ -8,9 +8,9 @@
 //! you keep them.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod slt_cluster;
-mod slt_data;
-mod slt_files;
+mod cluster;
+mod data;
+mod files;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use std::time::Instant;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+use cluster::{Asking, Distributed};
+use data::{Layout, write_tables};
+use files::Reading;
 use sheaf_dataflow::sql::Local;
 use sheaf_dataflow::stores::{StoreOptions, Stores};
 use sheaf_job::Param;
 use sheaf_tests::{Cluster, Setup};
-use slt_cluster::{Asking, Distributed};
-use slt_data::{Layout, write_tables};
-use slt_files::Reading;
 use sqllogictest::{ColumnType, DB, DBOutput, Runner};
 
 /// Something that runs a query.
@@ -37,7 +37,7 @@ trait Engine: Send + Sync {
 /// 2026-11-01T12:34:56.789Z.
 const NOW_NS: i64 = 1_793_536_496_789_000_000;
 
-/// Views that every engine sees, over the tables of [`slt_data`].
+/// Views that every engine sees, over the tables of [`data`].
 const VIEWS: [(&str, &str); 5] = [
     ("cheap", "SELECT id, shop, price FROM sales WHERE price < $limit ORDER BY id"),
     ("by_shop", "SELECT shop, count(*) AS n, max(price) AS top FROM cheap GROUP BY shop"),
@@ -252,7 +252,7 @@ fn a_cluster_answers_and_refuses_as_the_files_say() {
 fn a_cluster_reads_what_other_programs_write() {
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), Setup::workers(2));
     let only = std::env::var("SHEAF_SLT_FILE").unwrap_or_default();
-    let mut files = scripts(slt_files::FOLDER);
+    let mut files = scripts(files::FOLDER);
     files.retain(|file| file.to_string_lossy().contains(&only));
     assert!(!files.is_empty(), "no script of this name");
     let wrong = files.iter().filter_map(|file| {

@@ -2,9 +2,7 @@
 //! their exit codes, and a Ctrl-C that stops the work. Beside it `sheaf data head` and `sheaf data schema`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-#[path = "sql_command/drain.rs"]
 mod drain;
-#[path = "sql_command/seen.rs"]
 mod seen;
 
 use std::fs::File;

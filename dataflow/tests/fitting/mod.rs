@@ -1,5 +1,5 @@
 //! Drives fitting in one process: shards of a batch, programs along the fixed tree. For tests.
-#![allow(dead_code, clippy::unwrap_used, reason = "each test file uses a part of these helpers")]
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;

@@ -1,5 +1,4 @@
 //! What the tests of this crate share: small files, jobs, and readers that collect.
-#![allow(dead_code, reason = "each test uses a part of it")]
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! What several test files need: a documented generator of numbers, shards cut from rows, and a run of a
 //! program as several workers would do it, with blocks that arrive in any order.
 
-#![allow(dead_code, clippy::unwrap_used, reason = "tests; each file uses a part")]
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::ops::Range;
 

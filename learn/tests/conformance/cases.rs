@@ -11,7 +11,7 @@ use sheaf_learn::program::{Program, ProgramSpec, run, together};
 use sheaf_learn::registry::{ALGORITHMS, Entry, Kind};
 use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema, Segment};
 
-use crate::sums;
+use super::sums;
 
 const ROWS: usize = 3_000;
 

@@ -7,7 +7,7 @@ use sheaf_learn::program::{Chapters, Local, Partial, Program, State, Step, catch
 use sheaf_learn::shard::EncodedShard;
 use sheaf_learn::tree::{Block, Merger};
 
-use crate::cases::Case;
+use super::cases::Case;
 
 /// How a run is disturbed.
 #[derive(Default)]

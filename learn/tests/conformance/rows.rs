@@ -9,7 +9,7 @@ use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::registry::Entry;
 use sheaf_learn::shard::{Column, EncodedShard};
 
-use crate::cases::{each_of, each_spec, shards_of, training_rows};
+use super::cases::{each_of, each_spec, shards_of, training_rows};
 
 fn fit(spec: &ProgramSpec, shards: &[EncodedShard]) -> Result<Model, LearnError> {
     let mut result = run(spec.build().unwrap().as_ref(), shards)?;

@@ -1,4 +1,4 @@
-//! The fault matrix in its long form, with figures: `cargo run -p sheaf-tests --bin faults -- row1 --minutes 10`.
+//! The fault matrix in its long form, with figures: `cargo run -p sheaf-tests --features tools --bin faults -- row1 --minutes 10`.
 //! Asked for anything but a row it is the program under test itself, so that nothing else need be built.
 
 use std::process::ExitCode;

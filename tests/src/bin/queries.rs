@@ -1,4 +1,4 @@
-//! Random statements on clusters of every shape, in the long form: `cargo run -p sheaf-tests --bin queries -- --count 3000`.
+//! Random statements on clusters of every shape, in the long form: `cargo run -p sheaf-tests --features tools --bin queries -- --count 3000`.
 //! Asked for anything but an option it is the program under test itself, so that nothing else need be built.
 
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
 //! The fault matrix: each row is one function, run in a short form by the tests and in a long form by
-//! `cargo run -p sheaf-tests --bin faults`. A row panics when its promise or its evidence fails; what it
+//! `cargo run -p sheaf-tests --features tools --bin faults`. A row panics when its promise or its evidence fails; what it
 //! returns are its figures.
 //!
 //! | file | rows |

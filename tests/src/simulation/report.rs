@@ -120,7 +120,7 @@ impl fmt::Display for Failure {
         let seconds = self.at as f64 / 1e6;
         writeln!(f, "seed {} ({}) breaks `{}` after {seconds:.3} s: {}", self.seed, self.character, self.invariant, self.what)?;
         let mutation = self.mutation.map_or_else(String::new, |mutation| format!(" --mutation {}", mutation.name()));
-        write!(f, "replay: cargo run -p sheaf-tests --bin simulate -- --seed {}{mutation} --trace", self.seed)
+        write!(f, "replay: cargo run -p sheaf-tests --features tools --bin simulate -- --seed {}{mutation} --trace", self.seed)
     }
 }
 

@@ -1,14 +1,13 @@
 //! What every learner of the registry must hold, whatever it computes: the same bytes for any grouping
 //! of the shards into workers, any order of arrival, any kernel level; resuming, asking twice and losing
 //! caches change nothing; partials that are summed give what merged ones give; bad data is an error that
-//! says what to do. A program of integers with chapters (`../sums/mod.rs`) stands beside the learners.
+//! says what to do. A program of integers with chapters (`conformance/sums.rs`) stands beside the learners.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod cases;
 mod cluster;
 mod rows;
-#[path = "../sums/mod.rs"]
 mod sums;
 
 use serde_json::{Value, json};

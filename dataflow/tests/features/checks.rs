@@ -6,8 +6,8 @@ use sheaf_job::Job;
 use sheaf_learn::statistics::examples::ExamplesOutput;
 use sheaf_learn::statistics::vocabulary::VocabularyValue;
 
-use super::fitting::{job, measure, shards};
 use super::{ROWS, batch};
+use crate::fitting::{job, measure, shards};
 
 /// What is wrong with the checks of a job, which are all about prepared rows.
 pub fn wrong_checks(job: &Job) -> Vec<String> {

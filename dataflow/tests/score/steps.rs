@@ -14,8 +14,8 @@ use sheaf_job::file::{Overrides, Source, read, render};
 use sheaf_learn::model::affine;
 use sheaf_learn::shard::Column;
 
+use super::{batches, each};
 use crate::fitting::{fit, session};
-use crate::{batches, each};
 
 /// A job of the step, over the columns that it takes.
 fn job_of(step: &str) -> Job {

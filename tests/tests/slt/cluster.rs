@@ -11,7 +11,7 @@ use sheaf_job::{JobError, Table};
 use sheaf_proto::v1::{self, RunQueryRequest, run_query_response::Part};
 use sheaf_tests::Cluster;
 
-use super::slt_data::{Layout, write_tables};
+use super::data::{Layout, write_tables};
 use super::{Engine, NOW_NS, VIEWS, params};
 
 /// How a cluster is asked; none of it may change an answer.

@@ -28,7 +28,7 @@ use sheaf_job::Table;
 use sheaf_tests::Cluster;
 
 use super::Engine;
-use super::slt_cluster::Distributed;
+use super::cluster::Distributed;
 
 /// The scripts.
 pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/slt/files");

@@ -1,0 +1,4 @@
+//! The integration tests of `job`, linked as one binary. A new file needs a `mod` line here.
+
+mod file;
+mod reference;

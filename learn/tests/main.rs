@@ -1,0 +1,25 @@
+//! The integration tests of `learn`, linked as one binary. A new file needs a `mod` line here.
+
+mod common;
+
+mod assessment;
+mod clusters_golden;
+mod conformance;
+mod forests_golden;
+mod hash_known_answers;
+mod isolation_golden;
+mod linear_golden;
+mod math_golden;
+mod metrics_golden;
+mod odd_data;
+mod profile_golden;
+mod ranking_golden;
+mod reproducible;
+mod statistics;
+mod tree;
+mod trees_batches;
+mod trees_few_rows;
+mod trees_golden;
+mod trees_model;
+mod trees_multiclass;
+mod trees_naive;
