@@ -7,6 +7,7 @@ mod lone;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
+use futures::future::BoxFuture;
 
 use crate::checks;
 use crate::dataset::{self, Dataset, FORMAT, Source, View};
@@ -69,33 +70,39 @@ pub enum Needs {
 }
 
 /// Plans the data of a job. `now_ns` is the job's time in nanoseconds since 1970.
-pub async fn plan(job: &Job, stores: &Stores, now_ns: i64) -> Result<Planned, DataError> {
-    let mut planned = plan_once(job, stores, now_ns, false).await;
-    if planned.as_ref().is_ok_and(|planned| wants_shuffled(job, planned)) {
-        planned = plan_once(job, stores, now_ns, true).await;
-    }
-    let has_sql = job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some());
-    let (Err(DataError::Job(_)), true, Some(tables)) = (&planned, has_sql, reading::by_first_rules(&job.tables)) else {
-        return planned.map_err(|error| without_target(error, job));
-    };
-    match plan_once(&Job { tables, ..job.clone() }, stores, now_ns, false).await {
-        Ok(mut again) => {
-            again.warnings.push(BY_FIRST_RULES.to_owned());
-            Ok(again)
+#[inline(never)]
+pub fn plan<'a>(job: &'a Job, stores: &'a Stores, now_ns: i64) -> BoxFuture<'a, Result<Planned, DataError>> {
+    Box::pin(async move {
+        let mut planned = plan_once(job, stores, now_ns, false).await;
+        if planned.as_ref().is_ok_and(|planned| wants_shuffled(job, planned)) {
+            planned = plan_once(job, stores, now_ns, true).await;
         }
-        Err(_) => planned.map_err(|error| without_target(error, job)),
-    }
+        let has_sql = job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some());
+        let (Err(DataError::Job(_)), true, Some(tables)) = (&planned, has_sql, reading::by_first_rules(&job.tables)) else {
+            return planned.map_err(|error| without_target(error, job));
+        };
+        match plan_once(&Job { tables, ..job.clone() }, stores, now_ns, false).await {
+            Ok(mut again) => {
+                again.warnings.push(BY_FIRST_RULES.to_owned());
+                Ok(again)
+            }
+            Err(_) => planned.map_err(|error| without_target(error, job)),
+        }
+    })
 }
 
 /// The same where `known` is the plan of this job at its time: the tables are pinned anew, and a query over what they were is not planned again.
-pub async fn plan_again(job: &Job, stores: &Stores, known: Planned) -> Result<Planned, DataError> {
-    if let Source::Query(tables) = &known.dataset.source
-        && let Ok(read) = Read::open(job, stores, known.now_ns).await
-        && general::documents(read.open, |name| tables.iter().any(|table| table.name == *name)) == *tables
-    {
-        return Ok(known);
-    }
-    plan(job, stores, known.now_ns).await
+#[inline(never)]
+pub fn plan_again<'a>(job: &'a Job, stores: &'a Stores, known: Planned) -> BoxFuture<'a, Result<Planned, DataError>> {
+    Box::pin(async move {
+        if let Source::Query(tables) = &known.dataset.source
+            && let Ok(read) = Read::open(job, stores, known.now_ns).await
+            && general::documents(read.open, |name| tables.iter().any(|table| table.name == *name)) == *tables
+        {
+            return Ok(known);
+        }
+        plan(job, stores, known.now_ns).await
+    })
 }
 
 /// Whether the learner meets some rows at a time and these stand as they were stored, in several shards: then a batch would hold what

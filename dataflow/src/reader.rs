@@ -9,6 +9,7 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
 
 use crate::dataset::{Dataset, Source};
@@ -40,19 +41,22 @@ impl Reader {
         Self::open_with(dataset, stores, Some(view.inputs()), view.reads_row_ids()).await
     }
 
-    async fn open_with(
+    #[inline(never)]
+    fn open_with(
         dataset: Arc<Dataset>,
         stores: Stores,
         columns: Option<Vec<String>>,
         ids: bool,
-    ) -> Result<Self, DataError> {
-        dataset.validate()?;
-        if matches!(dataset.source, Source::Csv(_) | Source::Rows(_) | Source::Query(_)) {
-            return Err(DataError::internal("reader", "delimited text and queries are materialised before they are read"));
-        }
-        let program = Program::compile(&dataset, &stores, columns.as_deref(), ids).await?;
-        let loader = Loader::new(dataset, stores);
-        Ok(Self { loader: Arc::new(loader), program: Arc::new(program) })
+    ) -> BoxFuture<'static, Result<Self, DataError>> {
+        Box::pin(async move {
+            dataset.validate()?;
+            if matches!(dataset.source, Source::Csv(_) | Source::Rows(_) | Source::Query(_)) {
+                return Err(DataError::internal("reader", "delimited text and queries are materialised before they are read"));
+            }
+            let program = Program::compile(&dataset, &stores, columns.as_deref(), ids).await?;
+            let loader = Loader::new(dataset, stores);
+            Ok(Self { loader: Arc::new(loader), program: Arc::new(program) })
+        })
     }
 
     /// Columns of the shards, in the order of the prepared schema.

@@ -14,6 +14,7 @@ use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::EnabledStatistics;
@@ -51,33 +52,41 @@ pub async fn materialise(dataset: &Dataset, stores: &Stores, area: &str) -> Resu
 
 /// The same with another size of buckets, in bytes of the snapshot. Files differ with it, the order of rows does not:
 /// a bucket holds the rows of one prefix of the hash that sorts them.
-pub async fn materialise_in(dataset: &Dataset, stores: &Stores, area: &str, bucket_bytes: u64) -> Result<Dataset, DataError> {
-    dataset.validate()?;
-    if dataset.counted {
-        dataset.check_rows()?;
-    }
-    let count = expected_bytes(dataset).div_ceil(bucket_bytes.max(1)).clamp(1, MAX_BUCKETS).next_power_of_two();
-    let program = Arc::new(Program::compile(dataset, stores, None, false).await?);
-    let mut buckets = Buckets::new(dataset.schema(), Placing::of(dataset), count as usize, bucket_bytes)?;
-    let (sender, mut rows) = mpsc::channel::<Input>(AHEAD);
-    let fill = tokio::task::spawn_blocking({
-        let program = Arc::clone(&program);
-        move || {
-            while let Some(input) = rows.blocking_recv() {
-                buckets.add(&input.prepared(&program)?)?;
-            }
-            buckets.finish()
+#[inline(never)]
+pub fn materialise_in<'a>(
+    dataset: &'a Dataset,
+    stores: &'a Stores,
+    area: &'a str,
+    bucket_bytes: u64,
+) -> BoxFuture<'a, Result<Dataset, DataError>> {
+    Box::pin(async move {
+        dataset.validate()?;
+        if dataset.counted {
+            dataset.check_rows()?;
         }
-    });
-    let read = match &dataset.source {
-        Source::Csv(options) => read_text(dataset, options, stores, &program, &sender).await,
-        Source::Parquet | Source::Sink => read_units(dataset, stores, &program, &sender).await,
-        Source::Query(_) | Source::Rows(_) => Err(failed("rows of a query are written by the query engine")),
-    };
-    drop(sender);
-    let filled = fill.await.map_err(failed)?;
-    read?;
-    write_buckets(dataset, stores, area, filled?).await
+        let count = expected_bytes(dataset).div_ceil(bucket_bytes.max(1)).clamp(1, MAX_BUCKETS).next_power_of_two();
+        let program = Arc::new(Program::compile(dataset, stores, None, false).await?);
+        let mut buckets = Buckets::new(dataset.schema(), Placing::of(dataset), count as usize, bucket_bytes)?;
+        let (sender, mut rows) = mpsc::channel::<Input>(AHEAD);
+        let fill = tokio::task::spawn_blocking({
+            let program = Arc::clone(&program);
+            move || {
+                while let Some(input) = rows.blocking_recv() {
+                    buckets.add(&input.prepared(&program)?)?;
+                }
+                buckets.finish()
+            }
+        });
+        let read = match &dataset.source {
+            Source::Csv(options) => read_text(dataset, options, stores, &program, &sender).await,
+            Source::Parquet | Source::Sink => read_units(dataset, stores, &program, &sender).await,
+            Source::Query(_) | Source::Rows(_) => Err(failed("rows of a query are written by the query engine")),
+        };
+        drop(sender);
+        let filled = fill.await.map_err(failed)?;
+        read?;
+        write_buckets(dataset, stores, area, filled?).await
+    })
 }
 
 /// Writes prepared rows that somebody else computes, as a stream of batches.

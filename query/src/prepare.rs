@@ -10,6 +10,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use datafusion::prelude::SessionContext;
+use futures::future::BoxFuture;
 use sheaf_dataflow::dataset::{Dataset, Source};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pin::PinnedFile;
@@ -55,39 +56,53 @@ impl Queries {
         preparing: &Preparing,
         mut report: impl FnMut(QueryProgress) + Send,
     ) -> Result<Dataset, DataError> {
-        let general = planned.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
-        if let (Some(lone), None) = (general.lone(), preparing.partitions)
-            && let Some(dataset) = self.alone((planned, lone), &preparing.area, &mut report).await?
-        {
-            return Ok(dataset);
-        }
-        let notes = Notes::new(&self.stores, &preparing.area);
-        let (mut again, mut hash_joins) = (true, true);
-        loop {
-            let done = notes.all().await?;
-            let written = match self.run((planned, general), preparing, &done, hash_joins, &mut report).await {
-                Err(DataError::Memory { message, .. }) if hash_joins => {
-                    tracing::info!(why = message, "{NO_HASH_JOINS}");
-                    hash_joins = false;
-                    continue;
-                }
-                written => written?,
-            };
-            let all = notes.all().await?;
-            let rows = |notes: &[Note]| notes.iter().map(Note::rows).sum::<u64>();
-            // What the writers were given, and what was there before, is what must be there now.
-            if rows(&all) == rows(&done) + written {
-                let dataset = self.dataset(&planned.dataset, &preparing.area, &all).await?;
-                self.stores.delete_folder(&preparing.copies).await?;
+        self.prepare_boxed(planned, preparing, &mut report).await
+    }
+
+    /// Runs [`Self::prepare`]. It is not generic and its future is boxed, so that callers do not compile it again.
+    #[inline(never)]
+    fn prepare_boxed<'a>(
+        &'a self,
+        planned: &'a Planned,
+        preparing: &'a Preparing,
+        report: &'a mut (dyn FnMut(QueryProgress) + Send),
+    ) -> BoxFuture<'a, Result<Dataset, DataError>> {
+        let mut report = move |progress: QueryProgress| report(progress);
+        Box::pin(async move {
+            let general = planned.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
+            if let (Some(lone), None) = (general.lone(), preparing.partitions)
+                && let Some(dataset) = self.alone((planned, lone), &preparing.area, &mut report).await?
+            {
                 return Ok(dataset);
             }
-            let message = format!("{} rows were committed, {} were expected", rows(&all), rows(&done) + written);
-            if !std::mem::take(&mut again) {
-                return Err(DataError::internal("prepared rows", message));
+            let notes = Notes::new(&self.stores, &preparing.area);
+            let (mut again, mut hash_joins) = (true, true);
+            loop {
+                let done = notes.all().await?;
+                let written = match self.run((planned, general), preparing, &done, hash_joins, &mut report).await {
+                    Err(DataError::Memory { message, .. }) if hash_joins => {
+                        tracing::info!(why = message, "{NO_HASH_JOINS}");
+                        hash_joins = false;
+                        continue;
+                    }
+                    written => written?,
+                };
+                let all = notes.all().await?;
+                let rows = |notes: &[Note]| notes.iter().map(Note::rows).sum::<u64>();
+                // What the writers were given, and what was there before, is what must be there now.
+                if rows(&all) == rows(&done) + written {
+                    let dataset = self.dataset(&planned.dataset, &preparing.area, &all).await?;
+                    self.stores.delete_folder(&preparing.copies).await?;
+                    return Ok(dataset);
+                }
+                let message = format!("{} rows were committed, {} were expected", rows(&all), rows(&done) + written);
+                if !std::mem::take(&mut again) {
+                    return Err(DataError::internal("prepared rows", message));
+                }
+                tracing::warn!(why = message, "the prepared rows are not complete; they are computed again from the start");
+                notes.clear().await?;
             }
-            tracing::warn!(why = message, "the prepared rows are not complete; they are computed again from the start");
-            notes.clear().await?;
-        }
+        })
     }
 
     pub(super) fn session(&self, planned: &Planned, tuning: &Tuning) -> SessionContext {

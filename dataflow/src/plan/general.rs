@@ -8,6 +8,7 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, col};
 use datafusion::physical_plan::execute_stream;
 use datafusion::prelude::SessionContext;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use sheaf_job::{Job, JobError, Param};
 
 use super::{Lone, Needs, Planned, check_key, of_tables, shard_rows, specs, warnings};
@@ -35,15 +36,23 @@ impl General {
     }
 
     /// Plans the query in a session, over tables that can be read; columns come out as prepared ones.
-    pub async fn plan(&self, session: &SessionContext, stores: &Stores, dataset: &Dataset) -> Result<LogicalPlan, DataError> {
-        let Source::Query(tables) = &dataset.source else {
-            return Err(DataError::internal("prepare", "the dataset is not a query"));
-        };
-        let mut open = Vec::with_capacity(tables.len());
-        for table in tables {
-            open.push((table.name.clone(), table::pinned(stores, table).await?));
-        }
-        self.over(session, stores, &open, &dataset.views).await.map(|(plan, _)| plan)
+    #[inline(never)]
+    pub fn plan<'a>(
+        &'a self,
+        session: &'a SessionContext,
+        stores: &'a Stores,
+        dataset: &'a Dataset,
+    ) -> BoxFuture<'a, Result<LogicalPlan, DataError>> {
+        Box::pin(async move {
+            let Source::Query(tables) = &dataset.source else {
+                return Err(DataError::internal("prepare", "the dataset is not a query"));
+            };
+            let mut open = Vec::with_capacity(tables.len());
+            for table in tables {
+                open.push((table.name.clone(), table::pinned(stores, table).await?));
+            }
+            self.over(session, stores, &open, &dataset.views).await.map(|(plan, _)| plan)
+        })
     }
 
     async fn over(

@@ -7,6 +7,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 use datafusion::prelude::SessionContext;
+use futures::future::BoxFuture;
 use sheaf_job::Table;
 
 use super::{QueryRequest, failure};
@@ -27,16 +28,26 @@ pub struct Asked {
 
 impl Asked {
     /// Pins the tables of a question and plans it in a session; errors of the statement name `path`.
-    pub async fn plan(session: &SessionContext, stores: &Stores, request: &QueryRequest, path: &str) -> Result<Self, DataError> {
-        let planned = Self::plan_once(session, stores, request, &request.tables, path).await;
-        let (Err(DataError::Job(_)), Some(tables)) = (&planned, reading::by_first_rules(&request.tables)) else { return planned };
-        match Self::plan_once(session, stores, request, &tables, path).await {
-            Ok(mut again) => {
-                again.query.warnings.push(BY_FIRST_RULES.to_owned());
-                Ok(again)
+    #[inline(never)]
+    pub fn plan<'a>(
+        session: &'a SessionContext,
+        stores: &'a Stores,
+        request: &'a QueryRequest,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Self, DataError>> {
+        Box::pin(async move {
+            let planned = Self::plan_once(session, stores, request, &request.tables, path).await;
+            let (Err(DataError::Job(_)), Some(tables)) = (&planned, reading::by_first_rules(&request.tables)) else {
+                return planned;
+            };
+            match Self::plan_once(session, stores, request, &tables, path).await {
+                Ok(mut again) => {
+                    again.query.warnings.push(BY_FIRST_RULES.to_owned());
+                    Ok(again)
+                }
+                Err(_) => planned,
             }
-            Err(_) => planned,
-        }
+        })
     }
 
     async fn plan_once(

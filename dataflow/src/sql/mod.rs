@@ -30,6 +30,7 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
+use futures::future::BoxFuture;
 
 use crate::params;
 use crate::session::read_only;
@@ -135,25 +136,33 @@ pub(crate) async fn plan_question(
     planned(session, tables, views, sql, values, now_ns, (path, true)).await
 }
 
-async fn planned(
-    session: &SessionContext,
-    tables: &[TableShape],
-    views: &[ViewText],
-    sql: &str,
-    values: &BTreeMap<String, Param>,
+/// Plans the views and then the query.
+///
+/// The future is boxed because the body of an `async fn` is compiled again in every crate that polls it, and each of those
+/// crates also has to prove that it is `Send`. For DataFusion's generic SQL planner that takes minutes. The other entry
+/// points that return a `BoxFuture` (planning, opening a reader, running a query) do so for the same reason.
+#[inline(never)]
+fn planned<'a>(
+    session: &'a SessionContext,
+    tables: &'a [TableShape],
+    views: &'a [ViewText],
+    sql: &'a str,
+    values: &'a BTreeMap<String, Param>,
     now_ns: i64,
-    (path, any_rows): (&str, bool),
-) -> Result<Query, JobError> {
-    let mut scope = Scope::new(session, tables)?;
-    let mut known = Names::default();
-    for view in views {
-        let Planned { query, relations } = one(&scope, &known, &view.sql, values, now_ns, (&view.path, false)).await?;
-        let planned = Planned { query: query.unordered(&view.path), relations };
-        known.add(view, &planned);
-        scope.add_view(view, planned.query.plan)?;
-    }
-    let planned = one(&scope, &known, sql, values, now_ns, (path, any_rows)).await?;
-    Ok(planned.query)
+    (path, any_rows): (&'a str, bool),
+) -> BoxFuture<'a, Result<Query, JobError>> {
+    Box::pin(async move {
+        let mut scope = Scope::new(session, tables)?;
+        let mut known = Names::default();
+        for view in views {
+            let Planned { query, relations } = one(&scope, &known, &view.sql, values, now_ns, (&view.path, false)).await?;
+            let planned = Planned { query: query.unordered(&view.path), relations };
+            known.add(view, &planned);
+            scope.add_view(view, planned.query.plan)?;
+        }
+        let planned = one(&scope, &known, sql, values, now_ns, (path, any_rows)).await?;
+        Ok(planned.query)
+    })
 }
 
 /// A planned text, and how much it weighs.
