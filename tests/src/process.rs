@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::cluster::LOOK;
+
 /// The program with a working folder of its own.
 pub struct Sheaf {
     program: PathBuf,
@@ -122,7 +124,7 @@ pub fn collect(child: Child, began: Instant) -> Outcome {
     }
 }
 
-/// Waits for a condition, checked often; panics after a minute.
+/// Polls a condition every 10 ms until it holds, and panics after a minute.
 #[track_caller]
 pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
@@ -131,7 +133,7 @@ pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
             return value;
         }
         assert!(began.elapsed() < Duration::from_secs(60), "waited a minute for {what}");
-        std::thread::yield_now();
+        std::thread::sleep(LOOK);
     }
 }
 
