@@ -1,12 +1,15 @@
-//! Pythons with what tests compare with or talk to. The tests make an environment beside what they are built into, the first
-//! time that they need it.
+//! Python environments for the tests. Each is created in the target directory on first use, with the versions that
+//! `tests/requirements.lock` pins.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// What an environment has in it. Another list makes another folder.
+/// The versions of all Python packages. It is passed to pip as a constraints file.
+pub const LOCK_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/requirements.lock");
+
+/// The packages of one environment.
 struct Set {
     name: &'static str,
     packages: &'static [&'static str],
@@ -15,8 +18,7 @@ struct Set {
 }
 
 /// Other judges: onnxruntime for exported models, DuckDB for queries.
-const JUDGES: Set =
-    Set { name: "judges", packages: &["onnxruntime==1.32.0", "duckdb==2.0.1"], modules: &["onnxruntime", "duckdb"] };
+const JUDGES: Set = Set { name: "judges", packages: &["onnxruntime", "duckdb"], modules: &["onnxruntime", "duckdb"] };
 
 /// What people have in their notebooks, for the Python package; and what builds its wheel.
 const NOTEBOOK: Set = Set {
@@ -32,7 +34,7 @@ const NOTEBOOK: Set = Set {
         "mlflow",
         "nbclient",
         "ipykernel",
-        "maturin>=1.9,<2",
+        "maturin",
     ],
     modules: &[
         "pyarrow",
@@ -79,23 +81,31 @@ impl Set {
         Command::new(python).args(["-c", there]).args(self.modules).output().is_ok_and(|output| output.status.success())
     }
 
-    /// The environment beside the build, made by whoever comes first.
+    /// Returns the interpreter of the environment in the target directory. The first caller creates the environment, or
+    /// replaces it if the packages or the lock file have changed.
     fn own(&self) -> PathBuf {
         let exe = std::env::current_exe().unwrap();
         // `target/debug/deps/NAME`: cargo marks `target`, unless somebody else made it.
         let marked = exe.ancestors().find(|folder| folder.join("CACHEDIR.TAG").exists());
         let built = marked.or_else(|| exe.ancestors().nth(3)).unwrap_or(Path::new("target"));
-        let versions = self.packages.iter().filter_map(|package| package.split_once("==")).map(|(_, version)| version);
-        let home = built.join(["python", self.name].into_iter().chain(versions).collect::<Vec<_>>().join("-"));
-        let python = home.join("bin/python");
-        let lock = File::create(built.join("python.lock")).unwrap();
+        let home = built.join(format!("python-{}", self.name));
+        let (python, stamp) = (home.join("bin/python"), home.join("installed.txt"));
+        let wanted = format!("{:?}\n{}", self.packages, std::fs::read_to_string(LOCK_FILE).unwrap());
+        let lock = File::create(built.join(format!("python-{}.lock", self.name))).unwrap();
         lock.lock().unwrap();
-        if !self.is_in(&python) {
-            run(Command::new("python3").args(["-m", "venv"]).arg(&home), "needs Python 3 with venv (Debian: python3-venv)");
+        if !(std::fs::read_to_string(&stamp).is_ok_and(|installed| installed == wanted) && self.is_in(&python)) {
+            let needs = "needs Python 3.11 or later with venv (Debian: python3-venv)";
+            run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&home), needs);
             let mut install = Command::new(&python);
-            // What is not imported need not be compiled.
-            install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]).args(self.packages);
-            run(&mut install, "needs PyPI; without it name a Python that has them in SHEAF_PYTHON");
+            // Only the modules that a test imports get compiled, on their first import.
+            install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]);
+            install.args(["--constraint", LOCK_FILE]).args(self.packages);
+            run(
+                &mut install,
+                "needs PyPI and Python 3.11 or later; or set SHEAF_PYTHON to an interpreter that has these packages",
+            );
+            // The stamp is written last, so that an interrupted installation is repeated.
+            std::fs::write(&stamp, wanted).unwrap();
         }
         python
     }

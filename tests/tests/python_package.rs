@@ -10,7 +10,9 @@ fn passes(module: &str) {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("python");
     let mut tests = Command::new(notebook());
     tests.args(["-m", "unittest", module]).current_dir(package.join("tests"));
-    tests.env("PYTHONPATH", &package).env("PYTHONDONTWRITEBYTECODE", "1");
+    // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
+    let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
+    tests.env("PYTHONPATH", &package).env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
     tests.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
     let output = tests.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use sheaf_tests::python::notebook;
+use sheaf_tests::python::{LOCK_FILE, notebook};
 
 /// Runs to a good end.
 fn run(command: &mut Command) -> Output {
@@ -25,7 +25,7 @@ fn wheel(root: &Path, into: &Path) -> PathBuf {
     build.current_dir(root.join("python"));
     // What cargo tells a test of its package would make build scripts run again (`ring` looks at it), and all after them.
     let told = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("CARGO_"));
-    for name in told.filter(|name| name != "CARGO_HOME") {
+    for name in told.filter(|name| name != "CARGO_HOME" && name != "CARGO_INCREMENTAL") {
         build.env_remove(name);
     }
     build.env("CARGO_TARGET_DIR", profile.parent().unwrap());
@@ -43,7 +43,7 @@ fn the_wheel_runs_the_demo_and_the_notebooks() {
     run(Command::new("python3").args(["-m", "venv"]).arg(&home));
     let python = home.join("bin/python");
     // With what it depends on, and nothing else.
-    run(Command::new(&python).args(["-m", "pip", "install", "--quiet", "--no-compile"]).arg(&wheel));
+    run(Command::new(&python).args(["-m", "pip", "install", "--quiet", "--no-compile", "--constraint", LOCK_FILE]).arg(&wheel));
 
     let path = std::env::join_paths([home.join("bin"), "/usr/bin".into(), "/bin".into()]).unwrap();
     let user = |program: &Path| {
