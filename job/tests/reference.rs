@@ -1,4 +1,4 @@
-//! docs/reference.md is what the tables say. `SHEAF_BLESS=1 cargo test -p sheaf-job --test reference` writes it anew.
+//! docs/reference.md is what the tables say. `SHEAF_BLESS=1 cargo test -p sheaf-job reference::` regenerates it.
 
 #[test]
 fn the_page_is_what_the_tables_say() {

@@ -65,7 +65,7 @@ fn a_feature_that_saw_the_future_is_named() {
     assert!(said.lines().any(is_example), "a row with its value then and now: {said}");
 }
 
-/// One seed; the long form is `SHEAF_SEEDS=50 cargo test --workspace --test checks no_alarm`.
+/// One seed; the long form is `SHEAF_SEEDS=50 cargo test -p sheaf-tests checks::no_alarm`.
 #[test]
 fn examples_without_a_leak_raise_no_alarm() {
     let seeds: u64 = std::env::var("SHEAF_SEEDS").map_or(1, |seeds| seeds.parse().unwrap());

@@ -4,7 +4,7 @@
 //!
 //! The files of `slt/files/` bring tables of their own, as other programs write them.
 //!
-//! `SHEAF_SLT_UPDATE=1 cargo test --test slt` writes the answers of the first engine into the files: read them before
+//! `SHEAF_SLT_UPDATE=1 cargo test -p sheaf-tests slt::answers` writes the answers of the first engine into the files: read them before
 //! you keep them.
 #![expect(clippy::unwrap_used, reason = "tests")]
 

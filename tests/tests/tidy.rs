@@ -206,9 +206,38 @@ fn kernels_call_no_library_functions() {
 #[test]
 fn no_unfinished_work() {
     for file in all_files().into_iter().filter(|f| !f.ends_with("tidy.rs")) {
-        let text = std::fs::read_to_string(&file).unwrap();
+        // The only reason to ignore a test is that it belongs to the full tier.
+        let text = std::fs::read_to_string(&file).unwrap().replace("#[ignore = \"full tier\"]", "");
         for banned in ["todo!(", "unimplemented!(", "#[ignore", "thread::sleep(Duration::from_secs"] {
             assert!(!text.contains(banned), "{} holds {banned}", name(&file));
+        }
+    }
+}
+
+/// With `autotests = false`, Cargo silently skips a test file that no binary includes.
+#[test]
+fn every_integration_test_file_is_in_the_one_test_binary_of_its_crate() {
+    for (room, _) in ROOMS {
+        let manifest = std::fs::read_to_string(root().join(room).join("Cargo.toml")).unwrap();
+        assert!(manifest.contains("\nautotests = false\n"), "{room}/Cargo.toml must set `autotests = false`");
+        assert!(
+            manifest.matches("[[test]]").count() <= 1,
+            "{room} has several integration-test binaries; make them modules of one"
+        );
+        let folder = root().join(room).join("tests");
+        if !folder.exists() {
+            continue;
+        }
+        let mut files = Vec::new();
+        rust_files(&folder, &mut files);
+        for file in files.iter().filter(|file| !file.ends_with("main.rs")) {
+            let module = if file.ends_with("mod.rs") { file.parent().unwrap().to_owned() } else { file.with_extension("") };
+            let (parent, stem) = (module.parent().unwrap(), module.file_name().unwrap().to_str().unwrap());
+            let parents = [parent.join("main.rs"), parent.join("mod.rs"), parent.with_extension("rs")];
+            let mut sources = parents.iter().filter(|path| path.exists()).map(|path| std::fs::read_to_string(path).unwrap());
+            let is_module = sources.any(|source| source.lines().any(|line| line == format!("mod {stem};")));
+            let is_root = manifest.contains(&format!("path = \"tests/{stem}.rs\""));
+            assert!(is_module || is_root, "{} is never compiled; add `mod {stem};` to its parent module", name(file));
         }
     }
 }
