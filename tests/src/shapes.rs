@@ -1,7 +1,10 @@
 //! Shapes of clusters: how many workers, threads and how much memory. No result may depend on any of them.
 
 use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
 
+use crate::cluster::{Cluster, Setup};
 use crate::process::{Outcome, Sheaf};
 
 /// Memory with which joins sort, and rows of a query are exchanged in small batches.
@@ -47,6 +50,12 @@ impl Shape {
         Self { workers, threads, memory: memory.to_owned() }
     }
 
+    /// Starts a standalone cluster of this shape.
+    pub fn start_cluster(&self, program: &Path) -> Cluster {
+        let Self { workers, threads, memory } = self.clone();
+        Cluster::start(program, Setup { workers, threads, memory, ..Setup::default() })
+    }
+
     /// Runs a command that starts a cluster of its own, in this shape.
     pub fn run(&self, sheaf: &Sheaf, arguments: &[&str]) -> Outcome {
         let (workers, threads) = (self.workers.to_string(), self.threads.to_string());
@@ -65,5 +74,17 @@ impl Shape {
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "--workers {} --threads {} --memory {}", self.workers, self.threads, self.memory)
+    }
+}
+
+impl FromStr for Shape {
+    type Err = String;
+
+    /// Parses the flags that [`fmt::Display`] prints.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = || format!("invalid cluster shape `{text}`: expected `--workers N --threads N --memory SIZE`");
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let ["--workers", workers, "--threads", threads, "--memory", memory] = words[..] else { return Err(invalid()) };
+        Ok(Self::of((workers.parse().map_err(|_| invalid())?, threads.parse().map_err(|_| invalid())?, memory)))
     }
 }

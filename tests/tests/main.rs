@@ -22,6 +22,7 @@ mod predict;
 mod prepare_faults;
 mod prepare_same_bits;
 mod python_package;
+mod query_regressions;
 mod random_queries;
 mod reading;
 mod references;

@@ -9,7 +9,7 @@ use sheaf_tests::queries::gate::{self, Options};
 use sheaf_tests::queries::random;
 
 const USAGE: &str = "usage: queries [--seed N] [--first N] [--count N] [--workers 1,2,3] [--threads 1,2,8] [--memory 64MiB,4GiB]
-               [--spread] [--reduce N] [--tables FOLDER] [--program PATH]
+               [--spread] [--reduce N] [--tables FOLDER] [--save FOLDER] [--program PATH]
 
   --seed N         where all chance comes from (default 1)
   --first N        the first statement (default 0); with --count 1 one that went wrong is asked again
@@ -20,6 +20,7 @@ const USAGE: &str = "usage: queries [--seed N] [--first N] [--count N] [--worker
   --spread         ask each statement of one of these clusters only, in turn
   --reduce N       look for the smallest statement of so many differences of a cluster (default 20)
   --tables FOLDER  leave the tables of the first statement here
+  --save FOLDER    store each difference here as a regression case (see tests/regressions)
   --program PATH   another `sheaf` than this build's";
 
 fn main() -> ExitCode {
@@ -42,7 +43,8 @@ fn main() -> ExitCode {
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
     let program = std::env::current_exe().map_err(|e| format!("find this program: {e}"))?;
-    let mut options = Options { program, seed: 1, first: 0, count: 300, shapes: Vec::new(), spread: false, reduced: 20 };
+    let mut options =
+        Options { program, seed: 1, first: 0, count: 300, shapes: Vec::new(), spread: false, reduced: 20, save_to: None };
     let (mut workers, mut threads) = (vec![1, 2, 3], vec![1, 2, 8]);
     let mut memory = vec!["64MiB".to_owned(), "4GiB".to_owned()];
     let mut tables = None;
@@ -61,6 +63,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--threads" => threads = list(&word, &value)?,
             "--memory" => memory = list(&word, &value)?,
             "--tables" => tables = Some(PathBuf::from(value)),
+            "--save" => options.save_to = Some(PathBuf::from(value)),
             "--program" => options.program = PathBuf::from(value),
             _ => return Err(format!("unknown argument `{word}`")),
         }

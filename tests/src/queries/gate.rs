@@ -11,9 +11,10 @@ use super::asked::{Answers, Asked, NoAnswer};
 use super::duckdb::{DuckDb, by_kind};
 use super::plain::{Plain, Settings};
 use super::random::{self, Dialect, Piece};
+use super::regression::{RegressionCase, StoredQuery};
 use super::report::{Difference, Report};
 use super::smallest::{side_by_side, smallest};
-use crate::{Cluster, Setup, Shape};
+use crate::Shape;
 
 /// What is asked, and of whom.
 #[derive(Debug, Clone)]
@@ -32,6 +33,8 @@ pub struct Options {
     pub spread: bool,
     /// Of so many differences of a cluster the smallest statement is looked for.
     pub reduced: usize,
+    /// The folder in which each difference is stored as a regression case.
+    pub save_to: Option<PathBuf>,
 }
 
 /// A statement with the right answer; the error is why there is none.
@@ -78,19 +81,19 @@ pub fn run(options: &Options) -> Report {
     let mut report = Report::new(options.seed);
     let mut ask = |room: &Room<'_>, questions: &[&Question]| {
         let (began, wrong) = (Instant::now(), report.differences.len());
-        room.ask_all(questions, options.reduced, &mut duckdb, &mut report);
+        room.ask_all(questions, options, &mut duckdb, &mut report);
         let wrong = report.differences.len() - wrong;
-        println!("{}: {} statements, {wrong} wrong, {:.1} s", room.who, questions.len(), began.elapsed().as_secs_f64());
+        println!("{}: {} statements, {wrong} wrong, {:.1} s", room.who(), questions.len(), began.elapsed().as_secs_f64());
     };
-    let alone = Room { who: "one process".to_owned(), answers: &Alone::default(), folder: folder.path().to_owned() };
+    let alone = Room { shape: None, answers: &Alone::default(), folder: folder.path().to_owned() };
     ask(&alone, &questions.iter().collect::<Vec<_>>());
     for (at, shape) in options.shapes.iter().enumerate() {
         let mine = |question: &&Question| !options.spread || question.number as usize % options.shapes.len() == at;
         let questions: Vec<&Question> = questions.iter().filter(mine).collect();
-        let cluster = start(options, shape);
+        let cluster = shape.start_cluster(&options.program);
         let folder = cluster.folder().join("data");
         write(options, &folder);
-        ask(&Room { who: shape.to_string(), answers: &Asked::connect(&cluster), folder }, &questions);
+        ask(&Room { shape: Some(shape.clone()), answers: &Asked::connect(&cluster), folder }, &questions);
     }
     report
 }
@@ -116,19 +119,19 @@ fn write(options: &Options, folder: &Path) {
     }
 }
 
-fn start(options: &Options, shape: &Shape) -> Cluster {
-    let Shape { workers, threads, memory } = shape.clone();
-    Cluster::start(&options.program, Setup { workers, threads, memory, ..Setup::default() })
-}
-
 /// Someone with all tables.
 struct Room<'a> {
-    who: String,
+    /// The shape of the cluster, or `None` for the single-process engine.
+    shape: Option<Shape>,
     answers: &'a dyn Answers,
     folder: PathBuf,
 }
 
 impl Room<'_> {
+    fn who(&self) -> String {
+        self.shape.as_ref().map_or_else(|| "one process".to_owned(), Shape::to_string)
+    }
+
     fn tables(&self, number: u64) -> PathBuf {
         tables(&self.folder, number)
     }
@@ -148,7 +151,7 @@ impl Room<'_> {
         compared.map_or_else(|what| wrong(what, Some(got)), |()| Verdict::Right)
     }
 
-    fn ask_all(&self, questions: &[&Question], reduced: usize, duckdb: &mut DuckDb, report: &mut Report) {
+    fn ask_all(&self, questions: &[&Question], options: &Options, duckdb: &mut DuckDb, report: &mut Report) {
         let verdicts = side_by_side(questions, |question| self.judge(question.number, &question.statement, &question.right));
         report.asked += questions.len();
         let (mut plain, mut looked) = (None, 0);
@@ -161,20 +164,32 @@ impl Room<'_> {
                 }
                 Verdict::Wrong(wrong) => wrong,
             };
-            let reduces = looked < reduced && !wrong.has_no_end();
+            let reduces = looked < options.reduced && !wrong.has_no_end();
             looked += usize::from(reduces);
             let found = reduces.then(|| self.smallest(question, duckdb)).flatten();
             let (statement, wrong) = found.unwrap_or_else(|| (question.statement.clone(), wrong));
+            if let Some(folder) = &options.save_to {
+                self.save_case(&folder.join(format!("seed-{}-{}", options.seed, question.number)), question, &statement, &wrong);
+            }
             let plain = self.plain(question.number, &mut plain);
             let difference = Difference {
                 number: question.number,
-                who: self.who.clone(),
+                who: self.who(),
                 asked: question.statement.print(Dialect::DataFusion),
                 smallest: statement.print(Dialect::DataFusion),
                 plain: says(plain, &statement, wrong.got.as_ref()),
                 what: wrong.what,
             };
             report.differ(difference);
+        }
+    }
+
+    /// Stores a difference as a regression case, unless the same statement was stored for another cluster.
+    fn save_case(&self, folder: &Path, question: &Question, minimized: &Piece, wrong: &Wrong) {
+        if !folder.exists() {
+            let queries = vec![StoredQuery::new("minimized", minimized), StoredQuery::new("original", &question.statement)];
+            let shape = self.shape.clone().unwrap_or_else(|| Shape::two()[0].clone());
+            RegressionCase { shape, queries }.save(folder, &wrong.what, &self.tables(question.number));
         }
     }
 

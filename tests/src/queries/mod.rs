@@ -9,6 +9,7 @@ pub mod gate;
 pub mod plain;
 pub mod random;
 pub mod readings;
+pub mod regression;
 pub mod report;
 pub mod smallest;
 pub mod specified;

@@ -48,7 +48,7 @@ pub fn more() -> Vec<Statement> {
 }
 
 /// The statements of a list.
-fn list(text: &str) -> Vec<Statement> {
+pub(super) fn list(text: &str) -> Vec<Statement> {
     let mut parts = text.split("-- name: ");
     let head = parts.next().unwrap_or_default();
     assert!(head.lines().all(|line| line.is_empty() || line.starts_with("--")), "SQL before the first name: {head}");

@@ -1,0 +1,36 @@
+//! Regression tests for wrong query results that the random queries found. Each case in `tests/regressions` stores its SQL,
+//! its tables and its cluster shape.
+
+use std::path::Path;
+
+use sheaf_tests::queries::duckdb::DuckDb;
+use sheaf_tests::queries::plain;
+use sheaf_tests::queries::regression::RegressionCase;
+
+/// Runs every case in one folder of `tests/regressions`, which must hold at least `at_least` cases.
+fn check_cases(topic: &str, at_least: usize) {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions").join(topic);
+    let program = Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let cases = plain::names(&folder);
+    assert!(cases.len() >= at_least, "cases are missing in {}: {cases:?}", folder.display());
+    let mut duckdb = DuckDb::start();
+    let folders = cases.iter().map(|name| folder.join(name));
+    let differences: Vec<String> =
+        folders.flat_map(|case| RegressionCase::load(&case).find_differences(&case, program, &mut duckdb)).collect();
+    assert!(differences.is_empty(), "{}", differences.join("\n\n"));
+}
+
+#[test]
+fn optimizer_assumptions_do_not_change_results() {
+    check_cases("optimizer", 4);
+}
+
+#[test]
+fn joins_that_ballista_replans_keep_their_rows() {
+    check_cases("replanned_joins", 6);
+}
+
+#[test]
+fn sort_merge_joins_apply_their_filters() {
+    check_cases("sort_merge_joins", 3);
+}
