@@ -263,7 +263,7 @@ fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<Segment>) -
     let mut order: Vec<usize> = rows.collect();
     order.sort_by_key(|&i| segment(i));
     let n = order.len();
-    let end = |s: usize| order.iter().filter(|&&i| segment(i) < s).count();
+    let ends = [1, 2].map(|s| order.iter().filter(|&&i| segment(i) < s).count());
     let f32s = |column: u64| Column::F32(order.iter().map(|&i| number(i, column) as f32 * 2.0).collect());
     let f64s = |column: u64, centre: f64| Column::F64(order.iter().map(|&i| centre + number(i, column)).collect());
     let (mut offsets, mut entries) = (vec![0], Vec::new());
@@ -279,7 +279,7 @@ fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<Segment>) -
     EncodedShard {
         index,
         rows: n,
-        bounds: [0, end(1), end(2), n],
+        bounds: [0, ends[0], ends[1], n],
         columns: vec![
             f32s(0),
             f32s(1),
@@ -295,7 +295,7 @@ fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<Segment>) -
         weight: Some(order.iter().map(|&i| 1.0 + (i % 3) as f64 * 0.37).collect()),
         offset: Some(order.iter().map(|&i| 0.05 * number(i, 30)).collect()),
         // Up to seven rows of a segment are a query.
-        query: Some((0..n).map(|at| (at / 7 + n * [end(1), end(2)].iter().filter(|end| at >= **end).count()) as u32).collect()),
+        query: Some((0..n).map(|at| (at / 7 + n * ends.iter().filter(|end| at >= **end).count()) as u32).collect()),
         row_ids: None,
     }
 }
