@@ -129,6 +129,7 @@ fn cases() -> Vec<(&'static str, Boosting)> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn limits_change_no_tree() {
     let shards = shards();
     let usual = Limits::default();

@@ -65,8 +65,9 @@ fn a_feature_that_saw_the_future_is_named() {
     assert!(said.lines().any(is_example), "a row with its value then and now: {said}");
 }
 
-/// One seed; the long form is `SHEAF_SEEDS=50 cargo test -p sheaf-tests checks::no_alarm`.
+/// One seed; the long form is `SHEAF_SEEDS=50 cargo test -p sheaf-tests raise_no_alarm -- --ignored`.
 #[test]
+#[ignore = "full tier"]
 fn examples_without_a_leak_raise_no_alarm() {
     let seeds: u64 = std::env::var("SHEAF_SEEDS").map_or(1, |seeds| seeds.parse().unwrap());
     let churn = ("churn", "100", include_str!("../../examples/churn/job.yaml"), "");

@@ -56,6 +56,7 @@ fn diabetes_risk_runs_from_five_tables_to_predictions() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn search_ranking_runs_from_queries_to_scores() {
     let result = same_on_one_and_three("search-ranking", "400");
     let ndcg = result["metrics"]["test"]["ndcg@10"].as_f64().unwrap();
@@ -73,6 +74,7 @@ fn click_logs_learn_from_hashed_categories() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn vehicle_sensors_runs_from_windows_to_predictions() {
     let result = same_on_one_and_three("vehicle-sensors", "40000");
     // What DataFusion alone finds over the same files: a reading has a label if its belt is replaced later.
@@ -100,11 +102,13 @@ fn leaks(name: &str, rows: &str, feature: &str) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn churn_runs_from_six_tables_and_tells_a_leak() {
     leaks("churn", "1500", "worst_ticket");
 }
 
 #[test]
+#[ignore = "full tier"]
 fn demand_runs_over_closed_days_and_tells_a_leak() {
     leaks("demand", "40", "usual");
 }
@@ -131,6 +135,7 @@ fn small_examples_have_one_model() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn fraud_has_one_model_of_trees() {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     sheaf.run(&["data", "generate", "card-fraud", "--rows", "60000", "--seed", "7", "--out", "data/transactions"]).succeeded();

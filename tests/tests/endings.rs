@@ -69,6 +69,7 @@ fn an_interrupt() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn all_workers_are_killed_twice_and_the_model_is_the_same() {
     let sheaf = sheaf();
     sheaf.write("short.yaml", &slow(40));

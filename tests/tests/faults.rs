@@ -41,6 +41,7 @@ fn row_3_a_coordinator_killed_in_every_phase() {
 
 /// A deadline, keep-alives that nobody answers, and delays.
 #[test]
+#[ignore = "full tier"]
 fn row_4_no_worker_left_row_8_a_worker_cut_off_and_silent_row_9_a_slow_and_lossy_network() {
     together(&[
         ("row 4, no worker left", workers::none_left),
@@ -50,6 +51,7 @@ fn row_4_no_worker_left_row_8_a_worker_cut_off_and_silent_row_9_a_slow_and_lossy
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_5_a_worker_stopped_and_continued() {
     short(workers::stopped);
 }
@@ -65,11 +67,13 @@ fn row_12_no_room_to_spill() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_13_no_room_for_the_log() {
     short(coordinator::log_without_room);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn row_15_a_crash_around_a_checkpoint() {
     short(coordinator::around_a_checkpoint);
 }
@@ -100,6 +104,7 @@ fn many_jobs_at_once() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn any_number_of_workers_by_hand() {
     short(workers::any_number);
 }

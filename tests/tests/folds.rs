@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use sheaf_learn::hash::{Folds, ValueHasher};
-use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
+use sheaf_tests::{Cluster, Setup, Shape, Sheaf, write_parts};
 
 const ROWS: usize = 1500;
 const SEED: u64 = 5;
@@ -79,6 +79,16 @@ fn a_fold_is_a_model_of_the_others_alone() {
 }
 
 #[test]
+fn the_same_folds_on_one_and_three_workers() {
+    let sheaf = sheaf();
+    sheaf.write("job.yaml", &job("logistic", "{folds: 4, test: 0.2}", "", LOGISTIC));
+    let [one, three] = Shape::two().map(|shape| shape.run_job(&sheaf, "job.yaml", &shape.workers.to_string(), &[]));
+    assert_eq!(one.json()["folds"]["count"], 4);
+    assert_eq!((one.sha256(), &one.json()["folds"]), (three.sha256(), &three.json()["folds"]));
+}
+
+#[test]
+#[ignore = "full tier"]
 fn the_same_folds_for_any_number_of_workers() {
     let sheaf = sheaf();
     for (name, train) in [("logistic", LOGISTIC), ("boosted", BOOSTED)] {
@@ -110,6 +120,7 @@ fn essence(shown: &Value) -> [Value; 4] {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn folds_go_on_when_a_worker_and_the_coordinator_die() {
     let program = Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let mut cluster = Cluster::start(program, Setup::workers(2).coordinator(&["--checkpoint-every", "1ms"]));

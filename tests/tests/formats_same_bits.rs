@@ -75,20 +75,32 @@ fn write(folder: &Path, sheaf: &Sheaf) {
     fs::write(folder.join("lake/_delta_log/00000000000000000000.json"), log).unwrap();
 }
 
-#[test]
-fn one_model_for_any_shape_of_the_cluster_and_through_a_kill_and_a_join() {
-    let program = env!("CARGO_BIN_EXE_sheaf-under-test");
-    let sheaf = Sheaf::new(program);
-    write(&sheaf.folder().join("data"), &sheaf);
+/// Trains on each shape, checks that all give one model, and returns its hash.
+fn train_on_shapes(sheaf: &Sheaf, shapes: &[Shape]) -> String {
+    write(&sheaf.folder().join("data"), sheaf);
     sheaf.write("job.yaml", JOB);
     let mut models = BTreeSet::new();
-    for (number, shape) in Shape::all().iter().enumerate() {
-        let outcome = shape.run_job(&sheaf, "job.yaml", &format!("store-{number}"), &[]);
+    for (number, shape) in shapes.iter().enumerate() {
+        let outcome = shape.run_job(sheaf, "job.yaml", &format!("store-{number}"), &[]);
         // Of the Delta table a part of a fifth is missing, and two rows of another one.
         assert_eq!(outcome.json()["rows"]["prepared"], 4 * ROWS - ROWS / 5 - 2, "{shape}");
         models.insert(outcome.sha256());
     }
     assert_eq!(models.len(), 1, "{models:?}");
+    models.pop_first().unwrap()
+}
+
+#[test]
+fn one_model_on_one_and_three_workers() {
+    train_on_shapes(&Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test")), &Shape::two());
+}
+
+#[test]
+#[ignore = "full tier"]
+fn one_model_for_any_shape_of_the_cluster_and_through_a_kill_and_a_join() {
+    let program = env!("CARGO_BIN_EXE_sheaf-under-test");
+    let sheaf = Sheaf::new(program);
+    let model = train_on_shapes(&sheaf, &Shape::all());
 
     let mut cluster = Cluster::start(Path::new(program), Setup::workers(2).slow());
     cluster.announce(&[" lost", "disconnected", "gave", "shard failed", "is tried again", "not in the cluster"]);
@@ -98,6 +110,6 @@ fn one_model_for_any_shape_of_the_cluster_and_through_a_kill_and_a_join() {
     cluster.wait_phase(&job, "prepare");
     cluster.kill_worker(1);
     cluster.start_worker(3);
-    assert_eq!(Some(cluster.wait_model(&job)), models.pop_first());
+    assert_eq!(cluster.wait_model(&job), model);
     cluster.finish();
 }

@@ -60,6 +60,7 @@ fn survives(file: &str) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn batches_survive_a_kill_a_join_and_a_new_coordinator() {
     survives("batches.yaml");
 }
@@ -70,6 +71,7 @@ fn clusters_survive_a_kill_a_join_and_a_new_coordinator() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn many_classes_survive_a_kill_a_join_and_a_new_coordinator() {
     survives("classes.yaml");
 }
@@ -80,6 +82,7 @@ fn averages_survive_a_kill_a_join_and_a_new_coordinator() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn little_memory_and_more_workers_change_nothing() {
     let sheaf = alone();
     for file in ["batches.yaml", "averaged.yaml"] {

@@ -19,11 +19,13 @@ fn a_worker_killed_before_and_after_it_has_written_what_others_read() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_coordinator_killed_while_rows_are_prepared() {
     short(prepare::coordinator_killed_in_prepare);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_worker_killed_again_and_again_while_rows_are_prepared() {
     short(prepare::killed_while_preparing);
 }
@@ -34,6 +36,7 @@ fn a_query_that_is_cancelled_stops_and_gives_its_memory_back() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_join_of_more_than_the_workers_memory() {
     short(prepare::larger_than_memory);
 }

@@ -36,6 +36,12 @@ fn all_the_same(hashes: &BTreeMap<String, String>) {
 }
 
 #[test]
+fn one_hash_on_one_and_three_workers() {
+    all_the_same(&hashes(Shop::default(), &Shape::two()));
+}
+
+#[test]
+#[ignore = "full tier"]
 fn one_hash_for_any_number_of_workers_and_threads_and_any_memory() {
     // A query has as many partitions as the cluster has threads: from 1 to 24 in all of these.
     let more = Shape::each(&[1, 2], &[1, 8], &["64MiB".to_owned()]);

@@ -59,11 +59,11 @@ fn steps(result: &Value) -> usize {
     result["training"]["loss"].as_array().unwrap().len()
 }
 
-fn same_for_any_number_of_workers(name: &str, shard_rows: u32, target: &str, train: &str) {
+fn same_on_shapes(shapes: &[Shape], name: &str, shard_rows: u32, target: &str, train: &str) {
     let sheaf = sheaf();
     sheaf.write("job.yaml", &job(name, shard_rows, target, train));
     let mut found = BTreeMap::new();
-    for shape in Shape::all() {
+    for shape in shapes {
         let store = format!("store-{}", shape.workers);
         let outcome = shape.run_job(&sheaf, "job.yaml", &store, &["--speculation", "off"]);
         let result = outcome.json();
@@ -80,28 +80,52 @@ fn same_for_any_number_of_workers(name: &str, shard_rows: u32, target: &str, tra
 }
 
 #[test]
+fn logistic_regression_on_one_and_three_workers() {
+    same_on_shapes(&Shape::two(), "logistic-64", 64, "label", LOGISTIC);
+}
+
+#[test]
+fn linear_regression_on_one_and_three_workers() {
+    same_on_shapes(&Shape::two(), "linear-1536", 1536, "price", LINEAR);
+}
+
+#[test]
+#[ignore = "full tier"]
 fn logistic_with_shards_of_64_rows() {
-    same_for_any_number_of_workers("logistic-64", 64, "label", LOGISTIC);
+    same_on_shapes(&Shape::all(), "logistic-64", 64, "label", LOGISTIC);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn logistic_with_shards_of_1536_rows() {
-    same_for_any_number_of_workers("logistic-1536", 1536, "label", LOGISTIC);
+    same_on_shapes(&Shape::all(), "logistic-1536", 1536, "label", LOGISTIC);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn linear_with_shards_of_64_rows() {
-    same_for_any_number_of_workers("linear-64", 64, "price", LINEAR);
+    same_on_shapes(&Shape::all(), "linear-64", 64, "price", LINEAR);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn linear_with_shards_of_1536_rows() {
-    same_for_any_number_of_workers("linear-1536", 1536, "price", LINEAR);
+    same_on_shapes(&Shape::all(), "linear-1536", 1536, "price", LINEAR);
 }
 
-/// Learners that leave models of other kinds, over steps of every kind that is measured.
 #[test]
+fn models_of_every_kind_on_one_and_three_workers() {
+    check_models_of_every_kind(&Shape::two());
+}
+
+#[test]
+#[ignore = "full tier"]
 fn models_of_every_kind() {
+    check_models_of_every_kind(&Shape::all());
+}
+
+/// Trains k-means, multiclass logistic regression and a neural network behind feature steps that are fitted to the data.
+fn check_models_of_every_kind(shapes: &[Shape]) {
     let sheaf = sheaf();
     for (name, target, train) in [
         ("clusters", "flag", "{algorithm: kmeans, k: 6, starts: 2}"),
@@ -129,11 +153,11 @@ train: {train}
 "
         );
         sheaf.write("job.yaml", &job);
-        let run = |shape: Shape| {
+        let run = |shape: &Shape| {
             let store = format!("{name}-{}", shape.workers);
             hashes(&sheaf, &store, &shape.run_job(&sheaf, "job.yaml", &store, &["--speculation", "off"]))
         };
-        let found: Vec<_> = Shape::all().map(run).into();
+        let found: Vec<_> = shapes.iter().map(run).collect();
         assert!(found.iter().all(|hashes| *hashes == found[0]), "{name}: {found:?}");
     }
 }

@@ -26,6 +26,7 @@ fn all() -> Vec<Statement> {
 
 /// If this fails a statement has more than one answer, or the comparison is too strict: then no gate means anything.
 #[test]
+#[ignore = "full tier"]
 fn the_reference_does_not_depend_on_its_settings() {
     let folder = tempfile::tempdir().unwrap();
     let scale = std::env::var("TPCH_SCALE").map_or(0.01, |text| text.parse().unwrap());
@@ -39,11 +40,13 @@ fn the_reference_does_not_depend_on_its_settings() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_cluster_answers_tpch_as_one_process_does() {
     gate(&statements::standard(), 0.1);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_cluster_answers_every_kind_of_query_as_one_process_does() {
     gate(&statements::more(), 0.01);
 }

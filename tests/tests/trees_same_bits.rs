@@ -84,18 +84,31 @@ fn same_for_any_number(name: &str, shard_rows: u32, text: &str) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn classes_with_shards_of_64_rows() {
     same_for_any_number_of_workers("classes-64", 64, "label", BINARY);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn numbers_with_shards_of_1536_rows() {
     same_for_any_number_of_workers("numbers-1536", 1536, "price", DEEP);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn many_classes_with_shards_of_64_rows() {
     same_for_any_number("many-64", 64, &many("many-64", 64));
+}
+
+#[test]
+fn a_random_forest_with_shards_of_1536_rows() {
+    same_for_any_number_of_workers(
+        "forest-1536",
+        1536,
+        "label",
+        "{algorithm: random_forest, task: binary, trees: 6, max_depth: 6}",
+    );
 }
 
 #[test]
@@ -255,6 +268,7 @@ fn cluster(more: &[&str]) -> Cluster {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_worker_killed_and_another_that_joins() {
     let mut cluster = cluster(&[]);
     cluster.announce(&[" lost", "disconnected", "not in the cluster", "gave", "shard failed"]);
@@ -269,6 +283,7 @@ fn a_worker_killed_and_another_that_joins() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_coordinator_killed_goes_on_from_its_checkpoint() {
     let mut cluster = cluster(&["--checkpoint-every", "200ms"]);
     cluster.announce(&["not in the cluster", " lost", "disconnected", "gave", "shard failed", "is tried again"]);

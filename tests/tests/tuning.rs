@@ -56,6 +56,14 @@ fn essence(mut result: Value) -> Vec<Value> {
 }
 
 #[test]
+fn the_same_on_one_and_three_workers() {
+    let sheaf = sheaf();
+    let [one, three] = Shape::two().map(|shape| essence(shape.run_job(&sheaf, "job.yaml", "store", &[]).json()));
+    assert_eq!(one, three);
+}
+
+#[test]
+#[ignore = "full tier"]
 fn the_same_on_any_cluster() {
     let sheaf = sheaf();
     let expected = essence(sheaf.run_job("job.yaml", "store", &["--memory", "64KiB", "--paranoid"]).json());
@@ -177,6 +185,7 @@ evaluate: {{metrics: [{metric}, {{n: count(*)}}], confidence: {{replicates: 40}}
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_example_runs_and_its_report_has_every_part() {
     let sheaf = Sheaf::new(PROGRAM);
     sheaf.write("tuned.yaml", include_str!("../../examples/card-fraud/tuned.yaml"));

@@ -139,6 +139,7 @@ fn faults(folder: &Path) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn medians_and_dropped_trees_come_through_kills() {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     faults(sheaf.folder());

@@ -34,6 +34,7 @@ fn wheel(root: &Path, into: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_wheel_runs_the_demo_and_the_notebooks() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let folder = tempfile::tempdir().unwrap();

@@ -61,6 +61,7 @@ fn words_tell_good_from_bad_on_any_cluster() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_million_hashed_slots_stay_out_of_the_record() {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     sheaf.run(&["data", "generate", "click-logs", "--rows", "4000", "--out", "clicks", "--quiet"]).succeeded();

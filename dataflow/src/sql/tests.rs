@@ -131,6 +131,7 @@ async fn a_window_is_ordered_by_what_is_read_and_no_more() {
 }
 
 #[tokio::test]
+#[ignore = "full tier"]
 async fn wide_steps_are_counted() {
     let joined = |n: usize| format!("SELECT a0.c1 FROM wide a0{}", (1..n).map(|i| format!(", wide a{i}")).collect::<String>());
     let error = planned(&[], &joined(10)).await.unwrap_err();
@@ -151,6 +152,7 @@ async fn optimised(sql: &str) -> Duration {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_largest_queries_are_planned_in_time() {
     const STACK: usize = 32 << 20;
     let most = text::MAX_RELATIONS;

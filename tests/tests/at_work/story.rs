@@ -31,6 +31,7 @@ fn json(folder: &Path, line: &str) -> Value {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn published_served_drifted_retrained_promoted() {
     let (folder, hook) = (tempfile::tempdir().unwrap(), Hook::start());
     let folder = folder.path();

@@ -151,6 +151,7 @@ fn models(workers: usize) -> BTreeMap<&'static str, String> {
 static ALONE: LazyLock<BTreeMap<&'static str, String>> = LazyLock::new(|| models(1));
 
 #[test]
+#[ignore = "full tier"]
 fn the_same_models_for_any_number_of_workers() {
     let different: BTreeSet<&String> = ALONE.values().collect();
     assert_eq!(different.len(), all().len(), "each learner has a model of its own: {:?}", *ALONE);
@@ -225,6 +226,7 @@ fn wait_for_all(cluster: &mut Cluster, jobs: &[Watched]) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
     let mut cluster = cluster(Setup::workers(0).slow().coordinator(&["--checkpoint-every", "200ms"]));
     cluster.announce(&[" lost", "disconnected", "not in the cluster", "gave", "shard failed", "is tried again"]);

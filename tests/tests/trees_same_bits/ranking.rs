@@ -57,6 +57,7 @@ fn ranked(name: &str, grade: &str, more: &str, train: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn grades_for_any_number_of_workers() {
     let ndcg = ranked("grades", GRADE, "", LAMBDARANK);
     assert!(ndcg > 0.7, "something was learnt: {ndcg}");
@@ -77,6 +78,7 @@ fn prepared(folder: &Path) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_ranking_survives_a_kill_a_join_and_a_coordinator_killed() {
     let undisturbed = {
         let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
