@@ -1,4 +1,5 @@
 //! What the tests of this crate share: small files, jobs, and readers that collect.
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
