@@ -1,4 +1,5 @@
-//! Writes the test table, for trying things by hand: `cargo run -p sheaf-tests --features tools --example write_parts DIR SEED ROWS`.
+//! Writes the test table for manual experiments:
+//! `cargo run -p sheaf-tests --features tools --example write_parts DIR SEED ROWS`.
 
 fn main() {
     let arguments: Vec<String> = std::env::args().collect();
