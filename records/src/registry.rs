@@ -96,7 +96,8 @@ impl Record {
             }
             let texts: Vec<&String> = prepare.iter().chain(tables.iter().flat_map(|table| &table.sql)).collect();
             params.retain(|name, _| name != "now" && texts.iter().any(|sql| sql.contains(&format!("${name}"))));
-            (params, tables, prepare, columns, monitor)
+            let matrix_columns = record.imported.as_ref().map(|origin| origin.columns.clone()).unwrap_or_default();
+            (params, tables, prepare, columns, monitor, matrix_columns)
         };
         self.sha256 == other.sha256
             && other.exports.keys().all(|format| self.exports.contains_key(format))

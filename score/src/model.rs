@@ -1,5 +1,6 @@
 //! One version of a model, opened once for the rows of many requests.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
@@ -42,6 +43,9 @@ pub struct Opened {
 pub struct Entrance {
     /// The columns that must be given, in the order of training.
     pub needs: Vec<FieldRef>,
+    /// The columns of a matrix without column names. For an imported model, these are the columns that its library
+    /// takes, including those that its pipeline drops.
+    pub matrix_columns: Vec<FieldRef>,
     /// All that are planned with, and whether one is looked at.
     columns: (SchemaRef, Vec<bool>),
     text: CsvOptions,
@@ -63,7 +67,7 @@ impl Opened {
         let scorer = Scorer { watch, ..Scorer::new(artifact.pipeline, artifact.model) };
         let columns = prepared_columns(&record, &scorer);
         let passing = Passing::prepared(&scorer, &columns, &stores.session(now_ns))?.counting(tally);
-        let prepared = Entrance::new(columns, None, passing);
+        let prepared = Entrance::new(columns, None, passing, original_columns(&record));
         let asks_time = record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
             let sql = sql.to_lowercase();
             sql.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "now" | "current" | "today"))
@@ -117,15 +121,25 @@ impl Opened {
         let planned =
             Passing::of_table(&self.scorer, &job, &columns, &self.stores.session(now_ns), now_ns).await.map_err(Fault::from);
         let passing = planned.map_err(|fault| fault.errors.into_iter().next().map_or(fault.message, |error| error.message))?;
-        Ok(Entrance::new(columns, read.csv.as_ref(), passing.counting(self.watched.as_ref().map(|(_, tally)| Arc::clone(tally)))))
+        let passing = passing.counting(self.watched.as_ref().map(|(_, tally)| Arc::clone(tally)));
+        Ok(Entrance::new(columns, read.csv.as_ref(), passing, &[]))
     }
+}
+
+/// Returns the input columns of an imported model in the order of its library, or none if the record does not list them.
+fn original_columns(record: &Record) -> &[String] {
+    record.imported.as_ref().map_or(&[], |origin| origin.columns.as_slice())
 }
 
 /// What the features read, the offset, and what slices.
 fn prepared_columns(record: &Record, scorer: &Scorer) -> SchemaRef {
     let mut inputs = scorer.pipeline.inputs.clone();
-    if record.imported.is_some() {
-        // Callers of another library's model send a matrix in the order of its features.
+    let original = original_columns(record);
+    if !original.is_empty() {
+        let positions: HashMap<&String, usize> = original.iter().zip(0..).collect();
+        inputs.sort_by_key(|(input, _)| positions.get(input).copied());
+    } else if record.imported.is_some() {
+        // Older records do not list the columns. The order of the features is right unless a pipeline reorders them.
         let of = |input: &String, feature: &String| {
             scorer.pipeline.inputs.iter().filter(|(name, _)| feature.starts_with(name)).map(|(name, _)| name).max() == Some(input)
         };
@@ -145,11 +159,18 @@ fn prepared_columns(record: &Record, scorer: &Scorer) -> SchemaRef {
 }
 
 impl Entrance {
-    fn new(columns: SchemaRef, text: Option<&TextReading>, passing: Passing) -> Arc<Self> {
+    fn new(columns: SchemaRef, text: Option<&TextReading>, passing: Passing, original: &[String]) -> Arc<Self> {
         let text = text.map_or_else(|| CsvOptions { lenient: true, ..CsvOptions::default() }, TextReading::of_values);
-        let needs = columns.fields().iter().filter(|field| passing.needs().contains(field.name())).cloned().collect();
+        let needs: Vec<FieldRef> =
+            columns.fields().iter().filter(|field| passing.needs().contains(field.name())).cloned().collect();
+        let needed: HashMap<&String, &FieldRef> = needs.iter().map(|field| (field.name(), field)).collect();
+        let matrix_column = |name: &String| match needed.get(name) {
+            Some(field) => Arc::clone(field),
+            None => Arc::new(Field::new(name, DataType::Float64, true)),
+        };
+        let matrix_columns = if original.is_empty() { needs.clone() } else { original.iter().map(matrix_column).collect() };
         let read = columns.fields().iter().map(|field| passing.reads().contains(field.name())).collect();
-        Arc::new(Self { needs, columns: (columns, read), text, passing })
+        Arc::new(Self { needs, matrix_columns, columns: (columns, read), text, passing })
     }
 
     /// The columns that come out.

@@ -130,8 +130,8 @@ async fn take(site: &Site, opened: Arc<Opened>, query: &Words, request: Request)
         let given = match forms.0 {
             Form::Arrow => body::of_arrow(&bytes, most_bytes)?,
             Form::Csv => body::of_csv(&bytes)?,
-            Form::Json if is_inference => inference::rows(&mut asked, &entrance.needs)?,
-            Form::Json => mlflow::rows(asked.take(), &entrance.needs)?,
+            Form::Json if is_inference => inference::rows(&mut asked, &entrance.matrix_columns)?,
+            Form::Json => mlflow::rows(asked.take(), &entrance.matrix_columns)?,
         };
         body::few_enough(given.rows(), entrance.needs.len())?;
         let scored = entrance.score(&given).map_err(|fault| match opened.only_prepared() {

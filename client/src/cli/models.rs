@@ -136,6 +136,15 @@ pub struct ImportArgs {
     /// Categories of a column that the model knows by codes, in the order of the codes
     #[arg(long, value_name = "COLUMN=FIRST,SECOND…", value_parser = pair)]
     pub categories: Vec<(String, String)>,
+    /// The number that stands for a missing value in an XGBoost model, as in XGBRegressor(missing=-999)
+    #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
+    pub missing: Option<f64>,
+    /// A JSON file with `columns`, `classes` and `categories`, for names that contain commas and for typed categories
+    #[arg(long, value_name = "FILE")]
+    pub metadata: Option<PathBuf>,
+    /// Adds the split thresholds and categories of each column to the JSON output, for the Python package
+    #[arg(long, hide = true)]
+    pub probe_values: bool,
     /// The store.
     #[command(flatten)]
     pub store: StoreArgs,

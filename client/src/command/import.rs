@@ -51,7 +51,7 @@ pub async fn import(args: ImportArgs) -> Result<Exit, Failure> {
     let refused = |error: ImportError| Failure::usage(format!("{shown}: {}\n  hint: {}", error.message, error.hint));
     let imported = foreign::import(&bytes, &name, &said).map_err(refused)?;
     let file = args.file.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
-    let origin = Origin { library: imported.library.clone(), file, sha256: hash_bytes(&bytes) };
+    let origin = Origin { library: imported.library.clone(), file, sha256: hash_bytes(&bytes), columns: Vec::new() };
     let document = documents.put(&imported.artifact).await?;
     let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
     let record = registry.publish(&name, imported.record(origin, document, now)?).await?;

@@ -130,6 +130,9 @@ pub struct Origin {
     pub file: String,
     /// Hash of its content.
     pub sha256: String,
+    /// The input columns in the order that the library takes them. Older records do not list them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub columns: Vec<String>,
 }
 
 /// A model that was trained elsewhere.
