@@ -3,12 +3,14 @@
 
 mod azure;
 mod dated;
+mod federation;
 mod gcs;
 mod kinds;
 mod location;
 mod patience;
 mod profile;
 mod s3;
+mod unsigned;
 mod web;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Azure Blob Storage: a container is `az://CONTAINER`, its account stands with the access.
+//! Azure Blob Storage: a container is `az://CONTAINER`, and its account is a setting. A location that names the
+//! account, such as `abfss://CONTAINER@ACCOUNT.dfs.core.windows.net`, has the canonical form `az://CONTAINER.ACCOUNT`.
 
 use std::sync::Arc;
 
@@ -8,8 +9,9 @@ use serde::Deserialize;
 
 use super::kinds::{Access, Credentials, Environment, Kind, Opened, client, retry};
 use super::patience::Patient;
+use super::unsigned::UnsignedConnector;
 
-pub(super) static KIND: Kind = Kind { scheme: "az", also: &["azure"], is_web: false, open };
+pub(super) static KIND: Kind = Kind { scheme: "az", also: &["azure", "abfs", "abfss", "wasb", "wasbs"], is_web: false, open };
 
 /// How a container is reached.
 #[derive(Debug, Default, Deserialize)]
@@ -47,11 +49,22 @@ const SECRETS: usize = 6;
 /// So many of them are keys of a storage account.
 const KEYS: usize = 4;
 
-fn open(container: &str, access: &Access, environment: Environment<'_>) -> Opened {
+/// Converts Hadoop's `CONTAINER@ACCOUNT.dfs.core.windows.net` to `CONTAINER.ACCOUNT`. Neither name can contain a dot.
+pub(super) fn convert_hadoop_authority(authority: &str) -> Option<String> {
+    let (container, host) = authority.split_once('@')?;
+    let account = host.strip_suffix(".dfs.core.windows.net").or_else(|| host.strip_suffix(".blob.core.windows.net"))?;
+    Some(format!("{container}.{account}"))
+}
+
+fn open(place: &str, access: &Access, environment: Environment<'_>) -> Opened {
     let settings: Settings = access.read()?;
     let asked = settings.credentials.is_some();
     let named = || environment("AZURE_STORAGE_ACCOUNT").or_else(|| environment("AZURE_STORAGE_ACCOUNT_NAME"));
-    let account = settings.account.or_else(|| named().filter(|_| asked));
+    let (container, in_location) = place.split_once('.').map_or((place, None), |(container, account)| (container, Some(account)));
+    if let Some((located, set)) = in_location.zip(settings.account.as_deref()).filter(|(located, set)| located != set) {
+        return Err(format!("the location names the account `{located}`, but `account` is `{set}`; remove the setting"));
+    }
+    let account = in_location.map(str::to_owned).or(settings.account).or_else(|| named().filter(|_| asked));
     let account = account.ok_or("say the storage account: `account`, or AZURE_STORAGE_ACCOUNT in the environment")?;
     let mut builder = MicrosoftAzureBuilder::new()
         .with_container_name(container)
@@ -79,7 +92,9 @@ fn open(container: &str, access: &Access, environment: Environment<'_>) -> Opene
         // Left to itself the library would ask for an identity.
         (None, None, _) => {
             let none = StaticCredentialProvider::new(AzureCredential::BearerToken(String::new()));
-            builder.with_credentials(Arc::new(none)).with_skip_signature(true)
+            let remedy = "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or give the container `credentials: role` in \
+                          SHEAF_STORES to use the machine's managed identity";
+            builder.with_credentials(Arc::new(none)).with_skip_signature(true).with_http_connector(UnsignedConnector { remedy })
         }
         _ => return Err("`access_key`, `sas_token` and `credentials` are three ways to say one thing; keep one".to_owned()),
     };

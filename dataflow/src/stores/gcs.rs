@@ -7,8 +7,10 @@ use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use serde::Deserialize;
 
+use super::federation::FederatedCredentials;
 use super::kinds::{Access, Credentials, Environment, Kind, Opened, client, retry};
 use super::patience::Patient;
+use super::unsigned::UnsignedConnector;
 
 pub(super) static KIND: Kind = Kind { scheme: "gs", also: &["gcs"], is_web: false, open };
 
@@ -42,12 +44,17 @@ fn open(bucket: &str, access: &Access, environment: Environment<'_>) -> Opened {
         (None, _) => None,
     };
     builder = match (key, settings.credentials) {
-        (Some(file), _) => builder.with_application_credentials(file),
+        (Some(file), _) => match FederatedCredentials::from_file(&file)? {
+            Some(federated) => builder.with_credentials(Arc::new(federated)),
+            None => builder.with_application_credentials(file),
+        },
         (None, Some(Credentials::Role)) => builder,
         // Without a word about them the library would look for credentials by itself.
         (None, _) => {
             let none = StaticCredentialProvider::new(GcpCredential { bearer: String::new() });
-            builder.with_credentials(Arc::new(none)).with_skip_signature(true)
+            let remedy = "set GOOGLE_APPLICATION_CREDENTIALS, or give the bucket `credentials: role` in SHEAF_STORES to use the \
+                          machine's service account";
+            builder.with_credentials(Arc::new(none)).with_skip_signature(true).with_http_connector(UnsignedConnector { remedy })
         }
     };
     Ok(Arc::new(builder.build().map_err(|e| e.to_string())?))

@@ -4,6 +4,7 @@ use object_store::path::Path;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use url::{Position, Url};
 
+use super::azure;
 use super::kinds::{self, Kind};
 
 /// An object's place in a store that is no folder of this machine.
@@ -34,6 +35,8 @@ pub(super) fn parse(location: &str) -> Result<Remote, String> {
         return web(kind, location);
     }
     let (place, key) = rest.split_once('/').unwrap_or((rest, ""));
+    let converted = (kind.scheme == azure::KIND.scheme).then(|| azure::convert_hadoop_authority(place)).flatten();
+    let place = converted.as_deref().unwrap_or(place);
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
     if place.is_empty() || !place.chars().all(plain) {
         return Err(format!("`{place}` is not the name of a bucket; write {}://BUCKET/PATH", kind.scheme));
@@ -91,6 +94,8 @@ mod tests {
             ("s3a://bucket/a/", "s3://bucket/a"),
             ("gcs://bucket/a b", "gs://bucket/a b"),
             ("az://box", "az://box/"),
+            ("abfss://box@mine.dfs.core.windows.net/a/b.csv", "az://box.mine/a/b.csv"),
+            ("wasbs://box@mine.blob.core.windows.net/a", "az://box.mine/a"),
             ("https://Data.Example.org:443/my%20file.csv", "https://data.example.org/my%20file.csv"),
             ("http://127.0.0.1:8000/100%25/ü.csv", "http://127.0.0.1:8000/100%25/%C3%BC.csv"),
         ] {

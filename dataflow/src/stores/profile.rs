@@ -15,10 +15,14 @@ use super::kinds::Environment;
 /// How long keys are taken to be those of the file.
 const FRESH: Duration = Duration::from_secs(60);
 
-/// A profile that was found.
+/// Entries that make the AWS tools obtain credentials in a way that Sheaf does not support.
+const INDIRECT_CREDENTIALS: [&str; 4] = ["role_arn", "sso_session", "sso_start_url", "credential_process"];
+
+/// The settings of a profile.
 #[derive(Debug)]
 pub(super) struct Profile {
-    pub(super) keys: Keys,
+    /// `None` if the profile has no credentials, and an error if it has credentials that cannot be used.
+    pub(super) keys: Result<Option<Keys>, String>,
     pub(super) region: Option<String>,
     pub(super) endpoint: Option<String>,
 }
@@ -31,25 +35,23 @@ pub(super) struct Keys {
     last: Mutex<(Instant, Arc<AwsCredential>)>,
 }
 
-/// The profile of a name, else the one that the environment names, else `default`; nothing if nobody named one and there is
-/// none.
-pub(super) fn find(name: Option<&str>, environment: Environment<'_>) -> Result<Option<Profile>, String> {
+/// Returns the named profile, else the one in `AWS_PROFILE`, else `default`. Only `default` may be missing.
+pub(super) fn find(name: Option<&str>, environment: Environment<'_>) -> Result<Profile, String> {
     let named = name.map(str::to_owned).or_else(|| environment("AWS_PROFILE"));
     let home = || PathBuf::from(environment("HOME").unwrap_or_default()).join(".aws");
     let file = |variable: &str, usual: &str| environment(variable).map_or_else(|| home().join(usual), PathBuf::from);
     let files = [file("AWS_SHARED_CREDENTIALS_FILE", "credentials"), file("AWS_CONFIG_FILE", "config")];
     let wanted = named.clone().unwrap_or_else(|| "default".to_owned());
     let entries = read(&files, &wanted);
-    if entries.is_empty() {
-        return match named {
-            None => Ok(None),
-            Some(name) => Err(format!("there is no profile `{name}` in {} or {}", files[0].display(), files[1].display())),
-        };
+    if let Some(name) = named.filter(|_| entries.is_empty()) {
+        return Err(format!("there is no profile `{name}` in {} or {}", files[0].display(), files[1].display()));
     }
-    let first = keys(&wanted, &entries)?;
     let (region, endpoint) = (entries.get("region").cloned(), entries.get("endpoint_url").cloned());
-    let keys = Keys { name: wanted, files, last: Mutex::new((Instant::now(), Arc::new(first))) };
-    Ok(Some(Profile { keys, region, endpoint }))
+    let has_credentials = entries.keys().any(|key| key.starts_with("aws_") || INDIRECT_CREDENTIALS.contains(&key.as_str()));
+    let first = has_credentials.then(|| keys(&wanted, &entries)).transpose();
+    let keys =
+        first.map(|first| first.map(|first| Keys { name: wanted, files, last: Mutex::new((Instant::now(), Arc::new(first))) }));
+    Ok(Profile { keys, region, endpoint })
 }
 
 /// Entries of a profile in both files, the first file's before the second's.
@@ -122,18 +124,19 @@ mod tests {
             };
             find(name, &environment)
         };
-        let default = of(None, None).unwrap().unwrap();
-        let keys = default.keys.get_credential().await.unwrap();
+        let default = of(None, None).unwrap();
+        let default_keys = default.keys.unwrap().unwrap();
+        let keys = default_keys.get_credential().await.unwrap();
         assert_eq!((keys.key_id.as_str(), keys.secret_key.as_str(), keys.token.as_deref()), ("one", "a+b/c==", None));
         assert_eq!((default.region.as_deref(), default.endpoint), (Some("eu-west-1"), None));
-        let work = of(None, Some("work")).unwrap().unwrap();
-        assert_eq!(work.keys.get_credential().await.unwrap().token.as_deref(), Some("t"));
+        let work = of(None, Some("work")).unwrap();
+        assert_eq!(work.keys.unwrap().unwrap().get_credential().await.unwrap().token.as_deref(), Some("t"));
         assert_eq!((work.region.as_deref(), work.endpoint.as_deref()), (Some("us-west-2"), Some("http://127.0.0.1:9000")));
-        assert!(of(Some("sso"), None).unwrap_err().contains("export-credentials --profile sso"));
+        assert!(of(Some("sso"), None).unwrap().keys.unwrap_err().contains("export-credentials --profile sso"));
         assert!(of(Some("none"), None).unwrap_err().contains("no profile `none`"));
         // Logged in again: new keys.
         std::fs::write(aws.join("credentials"), credentials.replace("one", "new")).unwrap();
-        default.keys.last.lock().unwrap().0 -= FRESH * 2;
-        assert_eq!(default.keys.get_credential().await.unwrap().key_id, "new");
+        default_keys.last.lock().unwrap().0 -= FRESH * 2;
+        assert_eq!(default_keys.get_credential().await.unwrap().key_id, "new");
     }
 }

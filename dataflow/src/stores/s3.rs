@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::{Certificate, ClientOptions};
 use serde::Deserialize;
 
 use super::kinds::{Access, Credentials, Environment, Kind, Opened, client, retry};
 use super::patience::Patient;
 use super::profile;
+use super::unsigned::UnsignedConnector;
 
 pub(super) static KIND: Kind = Kind { scheme: "s3", also: &["s3a", "s3n"], is_web: false, open };
 
@@ -61,18 +63,13 @@ fn builder(bucket: &str, settings: Settings, environment: Environment<'_>) -> Re
             return Err("session_token goes with access_key and secret_key".to_owned());
         }
         (None, None, Some(Credentials::Role), None) => {
-            for name in OF_ROLES {
-                if let (Some(value), Ok(key)) = (environment(name), name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>()) {
-                    builder = builder.with_config(key, value);
-                }
-            }
             region = region.or_else(|| region_of(environment));
-            builder
+            use_role(builder, environment)
         }
         (None, None, Some(Credentials::Role), Some(_)) => {
             return Err("`profile` and `credentials: role` are two ways to say one thing; keep one".to_owned());
         }
-        (None, None, None, None) => builder.with_skip_signature(true),
+        (None, None, None, None) => use_no_credentials(builder),
         (None, None, Some(Credentials::Environment), None) if environment("AWS_ACCESS_KEY_ID").is_some() => {
             let key = environment("AWS_ACCESS_KEY_ID").unwrap_or_default();
             let secret = environment("AWS_SECRET_ACCESS_KEY").ok_or("AWS_ACCESS_KEY_ID is set, AWS_SECRET_ACCESS_KEY is not")?;
@@ -85,23 +82,67 @@ fn builder(bucket: &str, settings: Settings, environment: Environment<'_>) -> Re
             region = region.or_else(|| region_of(environment));
             endpoint = endpoint.or_else(|| endpoint_of(environment));
             allow_http |= is_on(environment("AWS_ALLOW_HTTP"));
-            match profile::find(name.as_deref(), environment)? {
-                Some(found) => {
-                    region = region.or(found.region);
-                    endpoint = endpoint.or(found.endpoint);
-                    builder.with_credentials(Arc::new(found.keys))
-                }
-                None => builder.with_skip_signature(true),
+            let found = profile::find(name.as_deref(), environment)?;
+            region = region.or(found.region);
+            endpoint = endpoint.or(found.endpoint);
+            match found.keys {
+                Ok(Some(keys)) => builder.with_credentials(Arc::new(keys)),
+                _ if name.is_none() && has_role_variables(environment) => use_role(builder, environment),
+                Ok(None) => use_no_credentials(builder),
+                Err(reason) => return Err(reason),
             }
         }
     };
     if let Some(endpoint) = endpoint {
+        if endpoint.starts_with("http://") && !allow_http {
+            return Err(format!(
+                "the endpoint {endpoint} does not use TLS; to allow that, set AWS_ALLOW_HTTP=true if the credentials come from \
+                 the environment, or `allow_http: true` in SHEAF_STORES"
+            ));
+        }
         builder = builder.with_endpoint(if settings.virtual_hosted { hosted(&endpoint, bucket) } else { endpoint });
     }
     Ok(builder
         .with_region(region.unwrap_or_else(|| "us-east-1".to_owned()))
         .with_virtual_hosted_style_request(settings.virtual_hosted)
-        .with_client_options(client(allow_http)))
+        .with_client_options(add_ca_bundle(client(allow_http), environment)?))
+}
+
+/// Returns true if the variables describe a web identity or a container's role, as EKS and ECS set them. Without one of
+/// these combinations, object_store would query the instance metadata service, which needs `credentials: role`.
+fn has_role_variables(environment: Environment<'_>) -> bool {
+    let combinations: [&[&str]; 3] = [
+        &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
+        &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
+        &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+    ];
+    combinations.iter().any(|names| names.iter().all(|name| environment(name).is_some()))
+}
+
+fn use_role(mut builder: AmazonS3Builder, environment: Environment<'_>) -> AmazonS3Builder {
+    for name in OF_ROLES {
+        if let (Some(value), Ok(key)) = (environment(name), name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>()) {
+            builder = builder.with_config(key, value);
+        }
+    }
+    builder
+}
+
+fn use_no_credentials(builder: AmazonS3Builder) -> AmazonS3Builder {
+    let remedy = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or AWS_PROFILE, or give the bucket `credentials: role` in \
+                  SHEAF_STORES to use the machine's role";
+    builder.with_skip_signature(true).with_http_connector(UnsignedConnector { remedy })
+}
+
+/// Adds the certificates in `AWS_CA_BUNDLE` to the trusted ones.
+fn add_ca_bundle(options: ClientOptions, environment: Environment<'_>) -> Result<ClientOptions, String> {
+    let Some(path) = environment("AWS_CA_BUNDLE") else { return Ok(options) };
+    let pem = std::fs::read(&path).map_err(|e| format!("cannot read AWS_CA_BUNDLE {path}: {e}"))?;
+    let certificates = Certificate::from_pem_bundle(&pem).map_err(|e| format!("cannot read AWS_CA_BUNDLE {path}: {e}"))?;
+    if certificates.is_empty() {
+        return Err(format!("AWS_CA_BUNDLE {path} contains no PEM certificate"));
+    }
+    Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 
 fn keys(builder: AmazonS3Builder, key: String, secret: String, token: Option<String>) -> AmazonS3Builder {
@@ -171,6 +212,10 @@ mod tests {
         assert_eq!(told(json!({"credentials": "environment"}), &nowhere), some(["", "", "us-east-1", "", "true", ""]));
         let pod = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/token"), ("AWS_ROLE_ARN", "arn"), ("AWS_ACCESS_KEY_ID", "env")];
         assert_eq!(told(json!({"credentials": "role"}), &pod), some(["", "", "us-east-1", "", "false", "/token"]));
+        // A web identity is used without `credentials: role`, but only if both of its variables are set.
+        let from_environment = |variables| told(json!({"credentials": "environment"}), &[&nowhere[..], variables].concat());
+        assert_eq!(from_environment(&pod[..2]), some(["", "", "us-east-1", "", "false", "/token"]));
+        assert_eq!(from_environment(&pod[..1]), some(["", "", "us-east-1", "", "true", ""]));
     }
 
     #[test]

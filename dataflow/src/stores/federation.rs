@@ -1,0 +1,163 @@
+//! Google's workload identity federation: credential files of type `external_account` (AIP-4117), which object_store does
+//! not read. A token of another identity provider is exchanged for an access token at Google's Security Token Service.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use object_store::CredentialProvider;
+use object_store::gcp::GcpCredential;
+use reqwest::RequestBuilder;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+
+use super::patience::SILENCE;
+
+const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
+
+/// The lifetime that is requested for the token of an impersonated service account. It is also Google's default.
+const LIFETIME_SECONDS: u64 = 3600;
+
+/// The fields of an `external_account` file.
+#[derive(Deserialize)]
+struct ExternalAccount {
+    audience: String,
+    subject_token_type: String,
+    token_url: String,
+    service_account_impersonation_url: Option<String>,
+    workforce_pool_user_project: Option<String>,
+    credential_source: TokenSource,
+}
+
+/// Where the identity provider's token comes from.
+#[derive(Deserialize)]
+struct TokenSource {
+    file: Option<String>,
+    url: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    format: Option<TokenFormat>,
+    /// Set for the AWS source, whose `url` does not return a token.
+    environment_id: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct TokenFormat {
+    /// Set if the token is a field of a JSON object.
+    subject_token_field_name: Option<String>,
+}
+
+/// Provides access tokens for an external account, and caches each for half of its lifetime.
+pub(super) struct FederatedCredentials {
+    account: ExternalAccount,
+    client: reqwest::Client,
+    cached: Mutex<Option<(Instant, Arc<GcpCredential>)>>,
+}
+
+impl fmt::Debug for FederatedCredentials {
+    /// Shows no fields, because they hold secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FederatedCredentials")
+    }
+}
+
+impl FederatedCredentials {
+    /// Reads a credential file. Returns `None` if the file has another type.
+    pub(super) fn from_file(path: &str) -> Result<Option<Self>, String> {
+        let invalid = |error: &dyn fmt::Display| format!("cannot read the credential file {path}: {error}");
+        let bytes = std::fs::read(path).map_err(|e| invalid(&e))?;
+        let document: Value = serde_json::from_slice(&bytes).map_err(|e| invalid(&e))?;
+        if document["type"] != "external_account" {
+            return Ok(None);
+        }
+        let account: ExternalAccount = serde_json::from_value(document).map_err(|e| invalid(&e))?;
+        let source = &account.credential_source;
+        if source.environment_id.is_some() || (source.file.is_none() && source.url.is_none()) {
+            return Err(invalid(
+                &"AWS, executable and certificate credential sources are not supported; use a `credential_source` with a \
+                  token `file` or `url`, or the key of a service account",
+            ));
+        }
+        let client = reqwest::Client::builder().timeout(SILENCE).redirect(reqwest::redirect::Policy::none()).build();
+        Ok(Some(Self { account, client: client.map_err(|e| invalid(&e))?, cached: Mutex::new(None) }))
+    }
+
+    /// Returns the identity provider's current token.
+    async fn read_subject_token(&self) -> Result<String, String> {
+        let source = &self.account.credential_source;
+        let text = match &source.file {
+            Some(file) => tokio::fs::read_to_string(file).await.map_err(|e| format!("cannot read the token file {file}: {e}"))?,
+            None => {
+                let request = self.client.get(source.url.as_deref().unwrap_or_default());
+                let request = source.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+                send(request, "the identity provider").await?
+            }
+        };
+        match source.format.as_ref().and_then(|format| format.subject_token_field_name.as_deref()) {
+            Some(field) => string_field(&parse(&text)?, field),
+            None => Ok(text.trim().to_owned()),
+        }
+    }
+
+    /// Returns a new access token and its lifetime in seconds.
+    async fn exchange_token(&self) -> Result<(String, u64), String> {
+        let account = &self.account;
+        let mut form = vec![
+            ("grant_type", "urn:ietf:params:oauth:grant-type:token-exchange".to_owned()),
+            ("requested_token_type", "urn:ietf:params:oauth:token-type:access_token".to_owned()),
+            ("scope", SCOPE.to_owned()),
+            ("audience", account.audience.clone()),
+            ("subject_token_type", account.subject_token_type.clone()),
+            ("subject_token", self.read_subject_token().await?),
+        ];
+        if let Some(project) = &account.workforce_pool_user_project {
+            form.push(("options", json!({"userProject": project}).to_string()));
+        }
+        let exchanged = parse(&send(self.client.post(&account.token_url).form(&form), "the token service").await?)?;
+        let token = string_field(&exchanged, "access_token")?;
+        let Some(url) = &account.service_account_impersonation_url else {
+            return Ok((token, exchanged["expires_in"].as_u64().unwrap_or(LIFETIME_SECONDS)));
+        };
+        let body = json!({"scope": [SCOPE], "lifetime": format!("{LIFETIME_SECONDS}s")}).to_string();
+        let request = self.client.post(url).bearer_auth(token).header("content-type", "application/json").body(body);
+        let impersonated = parse(&send(request, "service account impersonation").await?)?;
+        Ok((string_field(&impersonated, "accessToken")?, LIFETIME_SECONDS))
+    }
+}
+
+/// Sends a request and returns the body of a successful response.
+async fn send(request: RequestBuilder, service: &str) -> Result<String, String> {
+    let failed = |error: reqwest::Error| format!("the request to {service} failed: {error}");
+    let response = request.send().await.map_err(failed)?;
+    let status = response.status();
+    let body = response.text().await.map_err(failed)?;
+    if status.is_success() { Ok(body) } else { Err(format!("{service} returned {status}: {body}")) }
+}
+
+fn parse(text: &str) -> Result<Value, String> {
+    serde_json::from_str(text).map_err(|e| format!("a token response is not valid JSON: {e}"))
+}
+
+fn string_field(document: &Value, field: &str) -> Result<String, String> {
+    document[field].as_str().map(str::to_owned).ok_or_else(|| format!("a token response has no field `{field}`"))
+}
+
+#[async_trait]
+impl CredentialProvider for FederatedCredentials {
+    type Credential = GcpCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<GcpCredential>> {
+        let mut cached = self.cached.lock().await;
+        if let Some((_, credential)) = cached.as_ref().filter(|(expiry, _)| Instant::now() < *expiry) {
+            return Ok(Arc::clone(credential));
+        }
+        let exchanged = self.exchange_token().await;
+        let (bearer, seconds) = exchanged.map_err(|why| object_store::Error::Generic { store: "GCS", source: why.into() })?;
+        let credential = Arc::new(GcpCredential { bearer });
+        *cached = Some((Instant::now() + Duration::from_secs(seconds.min(LIFETIME_SECONDS) / 2), Arc::clone(&credential)));
+        Ok(credential)
+    }
+}
