@@ -32,6 +32,7 @@ mod start;
 mod submit;
 mod top;
 mod triggers;
+mod upload;
 mod worker;
 
 use std::time::Duration;

@@ -16,6 +16,7 @@ use tonic::Streaming;
 use super::answer::{Answer, Outcome};
 use super::run::domain_error;
 use super::scored::root_of;
+use super::upload::PendingUpload;
 use super::{print, print_json, setup};
 use crate::cli::{RowFormat, SqlArgs, TextArgs};
 use crate::connect::{connect_to_ask, place};
@@ -37,12 +38,20 @@ pub async fn sql(args: SqlArgs) -> Result<Exit, Failure> {
     }
     let format = format_of(args.output, args.to.as_deref())?;
     let request = request(&args, format)?;
-    let mut answer = if args.explain { Answer::new(RowFormat::Table, None)? } else { Answer::new(format, args.to.as_deref())? };
+    let upload = args.to.as_deref().map(PendingUpload::prepare).transpose()?.flatten();
+    let to = upload.as_ref().map(PendingUpload::local_file).or_else(|| args.to.clone());
+    let mut answer = if args.explain { Answer::new(RowFormat::Table, None)? } else { Answer::new(format, to.as_deref())? };
     match ask(&args, request, &mut answer, &progress(&args, format)).await? {
         End::Plan(plan) if format == RowFormat::Json => print_json(&json!({"plan": plan})),
         End::Plan(plan) => print(&plan),
         End::Gone => Ok(Exit::Done),
-        End::Rows(end) => finish(&args, answer, &end),
+        End::Rows(end) => {
+            let exit = finish(&args, answer, &end)?;
+            if let Some(upload) = upload {
+                upload.upload().await?;
+            }
+            Ok(exit)
+        }
     }
 }
 

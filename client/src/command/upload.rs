@@ -1,0 +1,43 @@
+//! Query results that go to an object store: they are written to a temporary file and uploaded when complete.
+
+use std::path::{Path, PathBuf};
+
+use sheaf_dataflow::stores::{Stores, is_remote};
+use sheaf_records::exit::Exit;
+use sheaf_records::fault::Fault;
+use tempfile::TempDir;
+
+use super::setup;
+use crate::failure::Failure;
+
+/// An object that is about to be written.
+pub struct PendingUpload {
+    stores: Stores,
+    location: String,
+    folder: TempDir,
+}
+
+impl PendingUpload {
+    /// Checks the destination of `--to`. Returns `None` if it is a local path.
+    pub fn prepare(to: &Path) -> Result<Option<Self>, Failure> {
+        let Some(location) = to.to_str().filter(|location| is_remote(location)) else { return Ok(None) };
+        let stores = setup::stores(setup::read_options(&[to.to_owned()])?)?;
+        stores.check_written(location).map_err(Fault::from)?;
+        let (_, path) = stores.resolve(location).map_err(Fault::from)?;
+        if location.ends_with('/') || path.as_ref().is_empty() {
+            return Err(Failure::usage(format!("--to {location}: this is a folder; name a file")));
+        }
+        let folder = TempDir::new().map_err(|e| Failure::new(Exit::Failed, format!("create a temporary folder: {e}")))?;
+        Ok(Some(Self { stores, location: location.to_owned(), folder }))
+    }
+
+    /// Returns the local file to write the result to.
+    pub fn local_file(&self) -> PathBuf {
+        self.folder.path().join("result")
+    }
+
+    /// Uploads the local file, replacing an existing object.
+    pub async fn upload(self) -> Result<(), Failure> {
+        Ok(self.stores.put_file(&self.location, &self.local_file()).await.map_err(Fault::from)?)
+    }
+}
