@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use reqwest::Url;
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use reqwest::{StatusCode, Url};
+use serde_json::json;
 use sheaf_records::alert::Alert;
 use sheaf_records::fault::chain;
 
@@ -11,10 +13,47 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pauses of who has nowhere to keep an alert.
 const PAUSES_MS: [u64; 3] = [200, 1000, 5000];
 
+/// The request body that a webhook expects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WebhookFormat {
+    /// All fields of the alert. Slack and Mattermost show its `text`.
+    Json,
+    /// Only the field `text`, for receivers that reject unknown fields, such as Google Chat.
+    Text,
+    /// A list with one alert, for Alertmanager's `/api/v2/alerts`.
+    Alertmanager,
+}
+
+impl WebhookFormat {
+    fn encode(self, alert: &Alert) -> serde_json::Result<Vec<u8>> {
+        match self {
+            Self::Json => serde_json::to_vec(alert),
+            Self::Text => serde_json::to_vec(&json!({"text": alert.text})),
+            Self::Alertmanager => serde_json::to_vec(&json!([{
+                "labels": {"alertname": alert.event, "subject": alert.subject, "service": "sheaf"},
+                "annotations": {"description": alert.text, "id": alert.id},
+                "startsAt": alert.since,
+            }])),
+        }
+    }
+}
+
+/// Why an alert was not delivered.
+#[derive(Debug, thiserror::Error)]
+pub enum DeliveryError {
+    /// Sending the same alert again would fail again.
+    #[error("{0}")]
+    Permanent(String),
+    /// A later attempt may succeed.
+    #[error("{0}")]
+    Transient(String),
+}
+
 /// Where alerts go.
 #[derive(Clone)]
 pub struct Webhook {
     url: Url,
+    format: WebhookFormat,
     client: reqwest::Client,
 }
 
@@ -25,8 +64,9 @@ impl std::fmt::Debug for Webhook {
 }
 
 impl Webhook {
-    /// Of an address: `https`, or `http` on this machine.
-    pub fn new(address: &str) -> Result<Self, String> {
+    /// Creates a webhook for an `https` address, or an `http` address on this machine. `authorization` is the value of the
+    /// header of that name.
+    pub fn new(address: &str, format: WebhookFormat, authorization: Option<&str>) -> Result<Self, String> {
         let url = Url::parse(address.trim()).map_err(|e| format!("the webhook's address is no URL: {e}"))?;
         let is_here = url.host_str().is_some_and(|host| {
             host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
@@ -34,28 +74,44 @@ impl Webhook {
         if url.scheme() != "https" && !(url.scheme() == "http" && is_here) {
             return Err("a webhook on another machine needs https://".to_owned());
         }
-        let builder = reqwest::Client::builder().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
+        let mut headers = HeaderMap::new();
+        if let Some(authorization) = authorization {
+            let mut value = HeaderValue::from_str(authorization.trim())
+                .map_err(|_| "the authorization value contains a character that is not allowed in an HTTP header")?;
+            value.set_sensitive(true);
+            headers.insert(AUTHORIZATION, value);
+        }
+        let builder =
+            reqwest::Client::builder().default_headers(headers).timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
         let client = if is_here { builder.no_proxy() } else { builder }.build().map_err(|e| chain(&e))?;
-        Ok(Self { url, client })
+        Ok(Self { url, format, client })
     }
 
-    /// Tries once; the error says why it did not arrive.
-    pub async fn send(&self, alert: &Alert) -> Result<(), String> {
-        let body = serde_json::to_vec(alert).map_err(|e| e.to_string())?;
+    /// Makes one attempt to deliver the alert.
+    pub async fn send(&self, alert: &Alert) -> Result<(), DeliveryError> {
+        let body = self.format.encode(alert).map_err(|e| DeliveryError::Permanent(e.to_string()))?;
         let request = self.client.post(self.url.clone()).header("content-type", "application/json").body(body);
-        let status = request.send().await.map_err(|e| chain(&e.without_url()))?.status();
-        status.is_success().then_some(()).ok_or_else(|| format!("the webhook answered {status}"))
+        let status = request.send().await.map_err(|e| DeliveryError::Transient(chain(&e.without_url())))?.status();
+        let asks_to_retry = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS);
+        if status.is_success() {
+            Ok(())
+        } else if status.is_client_error() && !asks_to_retry {
+            let advice = "check --alerts, --alerts-format and --alerts-authorization";
+            Err(DeliveryError::Permanent(format!("the webhook rejected the alert with {status}; {advice}")))
+        } else {
+            Err(DeliveryError::Transient(format!("the webhook returned {status}")))
+        }
     }
 
-    /// Tries a few times.
+    /// Delivers the alert, retrying a few times after transient failures.
     pub async fn insist(&self, alert: &Alert) -> Result<(), String> {
         for pause in PAUSES_MS {
             match self.send(alert).await {
-                Ok(()) => return Ok(()),
-                Err(why) => tracing::debug!(why, "an alert is sent again"),
+                Err(DeliveryError::Transient(why)) => tracing::debug!(why, "an alert is sent again"),
+                outcome => return outcome.map_err(|error| error.to_string()),
             }
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
-        self.send(alert).await
+        self.send(alert).await.map_err(|error| error.to_string())
     }
 }

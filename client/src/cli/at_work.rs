@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use sheaf_records::clean::Retention;
 use sheaf_runtime::memory::parse_size;
-use sheaf_runtime::webhook::Webhook;
+use sheaf_runtime::webhook::{Webhook, WebhookFormat};
 
 use super::{EmbeddedArgs, Format, RootArgs, StoreArgs, Switch, duration, pair};
 use crate::failure::Failure;
@@ -18,15 +18,38 @@ pub struct AlertArgs {
     /// Webhook that is told of broken limits, as JSON: https, or http on this machine
     #[arg(long, env = "SHEAF_ALERTS", hide_env_values = true, value_name = "URL")]
     pub alerts: Option<String>,
+    /// Request body that the webhook expects
+    #[arg(long, env = "SHEAF_ALERTS_FORMAT", value_enum, default_value = "json", value_name = "FORMAT")]
+    pub alerts_format: AlertFormat,
+    /// Authorization header for the webhook, such as "Bearer TOKEN"; prefer the environment variable
+    #[arg(long, env = "SHEAF_ALERTS_AUTHORIZATION", hide_env_values = true, value_name = "VALUE")]
+    pub alerts_authorization: Option<String>,
+}
+
+/// The values of `--alerts-format`.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum AlertFormat {
+    /// All fields of the alert; suits Slack
+    Json,
+    /// Only the field `text`; suits Google Chat
+    Text,
+    /// A list for Alertmanager's /api/v2/alerts
+    Alertmanager,
 }
 
 impl AlertArgs {
     /// The webhook. It is checked here, where no message repeats it.
     pub fn webhook(&self) -> Result<Option<Webhook>, Failure> {
+        let format = match self.alerts_format {
+            AlertFormat::Json => WebhookFormat::Json,
+            AlertFormat::Text => WebhookFormat::Text,
+            AlertFormat::Alertmanager => WebhookFormat::Alertmanager,
+        };
+        let authorization = self.alerts_authorization.as_deref().filter(|value| !value.is_empty());
         self.alerts
             .as_deref()
             .filter(|url| !url.is_empty())
-            .map(Webhook::new)
+            .map(|url| Webhook::new(url, format, authorization))
             .transpose()
             .map_err(|why| Failure::usage(format!("--alerts: {why}")))
     }

@@ -1,10 +1,13 @@
 //! Alerts go into the log together with what caused them, and leave it when the webhook has them: at least once, in order.
+//! An alert that the webhook rejects permanently is logged and dropped, so that it does not block later alerts.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use sheaf_records::alert::Alert;
 use sheaf_records::fault::Fault;
 use sheaf_records::observation::History;
+use sheaf_runtime::webhook::DeliveryError;
 use tokio::sync::Mutex;
 use tracing::{error, info};
 
@@ -16,6 +19,8 @@ const WAITING: &str = "alert/";
 const READ: &str = "read/";
 /// Alerts that wait; beyond it the oldest are given up.
 const MOST_WAITING: usize = 1000;
+/// The longest pause between two attempts to deliver an alert.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 /// Observations of a model that are read where none was before.
 const RECENT: u64 = 8;
 
@@ -25,8 +30,34 @@ pub fn post(options: &DutyOptions, alert: &Alert) -> Result<Option<kept::Change>
     options.alerts.as_ref().map(|_| kept::set(format!("{WAITING}{:015}-{}", now().0, alert.id), alert)).transpose()
 }
 
-/// Sends those that wait.
-pub async fn send(context: &Context, options: &DutyOptions) -> Result<(), Fault> {
+/// Delivers queued alerts, and doubles the pause after each failed attempt.
+#[derive(Default)]
+pub struct AlertSender {
+    /// The last failure, unless an attempt has succeeded since.
+    failure: Mutex<Option<FailedAttempt>>,
+}
+
+struct FailedAttempt {
+    at: Instant,
+    pause: Duration,
+    fault: Fault,
+}
+
+impl AlertSender {
+    /// Sends the queued alerts. During the pause after a failure, it returns that failure without sending.
+    pub async fn send(&self, context: &Context, options: &DutyOptions) -> Result<(), Fault> {
+        let mut failure = self.failure.lock().await;
+        if let Some(last) = failure.as_ref().filter(|last| last.at.elapsed() < last.pause) {
+            return Err(last.fault.clone());
+        }
+        let pause = failure.take().map_or(options.poll_every, |last| last.pause * 2).min(MAX_RETRY_PAUSE);
+        let outcome = send_queued(context, options).await;
+        *failure = outcome.clone().err().map(|fault| FailedAttempt { at: Instant::now(), pause, fault });
+        outcome
+    }
+}
+
+async fn send_queued(context: &Context, options: &DutyOptions) -> Result<(), Fault> {
     let Some(webhook) = &options.alerts else { return Ok(()) };
     let [sent, failed] = ["sent", "failed"].map(|outcome| context.metrics.duty().alerts.of([outcome]));
     let mut waiting: BTreeMap<String, Alert> = kept::all(context, WAITING).await?;
@@ -35,8 +66,8 @@ pub async fn send(context: &Context, options: &DutyOptions) -> Result<(), Fault>
         if arrived.is_ok() { &sent } else { &failed }.inc();
         match arrived {
             Ok(()) => {}
-            Err(why) if waiting.len() >= MOST_WAITING => error!(why, text = alert.text, "an alert is given up"),
-            Err(why) => return Err(Fault::internal(why)),
+            Err(DeliveryError::Transient(why)) if waiting.len() < MOST_WAITING => return Err(Fault::internal(why)),
+            Err(error) => error!(%error, text = alert.text, "an alert was dropped"),
         }
         kept::commit(context, vec![(format!("{WAITING}{name}"), None)]).await?;
     }

@@ -62,6 +62,7 @@ impl DutyMetrics {
 /// Does all of it until it is dropped. The coordinator of one run has no duties but its triggers.
 pub async fn run(context: &Context, options: &DutyOptions, triggers: &Triggers) -> Infallible {
     let (news, poll) = (alerts::News::default(), options.poll_every);
+    let sender = alerts::AlertSender::default();
     let cleaning = || async {
         let Some(retention) = &options.retention else { return Ok(()) };
         let cleaned = clean(&context.registry, retention).await?;
@@ -71,7 +72,7 @@ pub async fn run(context: &Context, options: &DutyOptions, triggers: &Triggers) 
     tokio::select! {
         never = every(TICK.min(poll), "triggers do not get on", || triggers.round()) => never,
         never = every(poll, "observations cannot be read", || news.read(context, options)), if context.is_durable => never,
-        never = every(poll, "alerts do not arrive, and are kept", || alerts::send(context, options)) => never,
+        never = every(poll, "alerts do not arrive, and are kept", || sender.send(context, options)) => never,
         never = every(CLEAN_EVERY, "the store was not cleaned", cleaning) => never,
     }
 }
