@@ -48,6 +48,12 @@ mod tests {
     }
 
     #[test]
+    fn six_fields_start_with_seconds() {
+        assert_eq!(times("0 3 * * * *", "2026-01-05T00:00:00Z"), ["01-05T00:03", "01-05T01:03", "01-05T02:03"]);
+        assert_eq!(times("0 0 3 * * *", "2026-01-05T00:00:00Z"), ["01-05T02:00", "01-06T02:00", "01-07T02:00"]);
+    }
+
+    #[test]
     fn the_hour_that_comes_twice_is_an_hour() {
         assert_eq!(times("0 * * * *", "2026-10-24T23:30:00Z"), ["10-25T00:00", "10-25T01:00", "10-25T02:00"]);
     }
