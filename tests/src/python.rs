@@ -35,6 +35,11 @@ const NOTEBOOK: Set = Set {
         "nbclient",
         "ipykernel",
         "maturin",
+        "deltalake",
+        "duckdb",
+        "onnxruntime",
+        "skl2onnx",
+        if cfg!(target_os = "linux") { "xgboost-cpu" } else { "xgboost" },
     ],
     modules: &[
         "pyarrow",
@@ -48,6 +53,11 @@ const NOTEBOOK: Set = Set {
         "nbclient",
         "ipykernel",
         "maturin",
+        "deltalake",
+        "duckdb",
+        "onnxruntime",
+        "skl2onnx",
+        "xgboost",
     ],
 };
 
