@@ -16,6 +16,9 @@ pub struct Details {
     pub leaves: bool,
     /// Predictions by the first trees: after every so many, and after all.
     pub staged: Option<u32>,
+    /// The raw scores, before the link function.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub margins: bool,
 }
 
 /// Which contributions are written.
@@ -125,7 +128,7 @@ mod tests {
 
     #[test]
     fn what_a_learner_does_not_have_is_refused() {
-        let all = Details { explain: Some(Explain::Largest(3)), leaves: true, staged: Some(1) };
+        let all = Details { explain: Some(Explain::Largest(3)), leaves: true, staged: Some(1), margins: false };
         assert_eq!(refused("gradient_boosting", 10_000, &all), "fine");
         assert_eq!(refused("linear_regression", 1, &Details::default()), "fine");
         let linear = refused("linear_regression", 1, &all);

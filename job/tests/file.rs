@@ -175,7 +175,7 @@ write: {prepared: out/prepared, features: ./out/matrix/}
     let predict = job.predict.as_ref().unwrap();
     assert_eq!((predict.from.as_deref(), predict.filter.as_deref()), (Some("recent"), Some("at < $now")));
     assert_eq!((predict.keep.as_slice(), predict.to.as_str()), (&["at".to_owned()][..], "/jobs/data/scored/"));
-    assert_eq!(predict.details, Details { explain: Some(Explain::Largest(5)), leaves: true, staged: None });
+    assert_eq!(predict.details, Details { explain: Some(Explain::Largest(5)), leaves: true, ..Details::default() });
     assert_eq!(job.tables[0].replaced_by(&predict.tables[0]).csv.delimiter, Some(';'));
     assert_eq!(job.write.prepared.as_deref(), Some("/jobs/out/prepared"));
     assert_eq!(job.write.features.as_deref(), Some("/jobs/out/matrix/"));

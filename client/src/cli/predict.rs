@@ -36,6 +36,10 @@ pub struct PredictArgs {
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "1",
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub staged: Option<u32>,
+    /// Also writes the raw score before the link function and calibration, such as the log-odds: `margin`, or `margin_CLASS`
+    /// for each class
+    #[arg(long)]
+    pub margins: bool,
     /// Folder to write, here or in an object store. `-`: predictions go to standard output as an Arrow stream, in the order
     /// of the rows
     #[arg(long, value_name = "DIR")]
@@ -64,7 +68,7 @@ pub struct PredictArgs {
 impl PredictArgs {
     /// What is written beside the predictions.
     pub fn details(&self) -> Details {
-        Details { explain: self.explain, leaves: self.leaves, staged: self.staged }
+        Details { explain: self.explain, leaves: self.leaves, staged: self.staged, margins: self.margins }
     }
 }
 
@@ -108,10 +112,10 @@ mod tests {
     #[test]
     fn details_with_and_without_a_number() {
         assert_eq!(details(&[]).unwrap(), Details::default());
-        let all = details(&["--explain", "--leaves", "--staged"]).unwrap();
-        assert_eq!(all, Details { explain: Some(Explain::All), leaves: true, staged: Some(1) });
+        let all = details(&["--explain", "--leaves", "--staged", "--margins"]).unwrap();
+        assert_eq!(all, Details { explain: Some(Explain::All), leaves: true, staged: Some(1), margins: true });
         let some = details(&["--explain=5", "--staged=10"]).unwrap();
-        assert_eq!(some, Details { explain: Some(Explain::Largest(5)), leaves: false, staged: Some(10) });
+        assert_eq!(some, Details { explain: Some(Explain::Largest(5)), leaves: false, staged: Some(10), margins: false });
         assert!(details(&["--explain=0"]).unwrap_err().contains("from 1 to 2000"));
         assert!(details(&["--staged=0"]).is_err());
     }

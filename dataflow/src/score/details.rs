@@ -8,7 +8,7 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use sheaf_job::{Details, Explain, not_of_trees};
 use sheaf_learn::explain::linear;
-use sheaf_learn::model::Model;
+use sheaf_learn::model::{Model, Score, Task};
 use sheaf_learn::shard::{EncodedShard, Schema};
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::shap::contributions;
@@ -30,13 +30,18 @@ pub(super) struct Columns {
     outputs: Vec<String>,
     /// Bytes of a row while its columns are made.
     bytes: usize,
+    /// The uncalibrated model, if margins are requested.
+    margins: Option<Box<dyn Score>>,
 }
 
 impl Columns {
     /// Columns of a model that was checked against its schema; `None` where nothing is asked for.
     pub fn new(Scorer { details, model, expected, .. }: &Scorer, schema: &Schema) -> Result<Option<Self>, FitError> {
-        if details.asked().is_empty() {
+        if details.asked().is_empty() && !details.margins {
             return Ok(None);
+        }
+        if details.margins && model.task() == Task::Cluster {
+            return Err(FitError::Data("a clustering model has no margins; remove `--margins` and use `distance`".into()));
         }
         let refused = |message: String, hint: String| FitError::Data(format!("{message}; {hint}"));
         let trees = match (model.bare(), details.asked().into_iter().find(|key| *key != "explain" || !linear::is_linear(model))) {
@@ -61,8 +66,9 @@ impl Columns {
         let features: Vec<String> = schema.features.iter().map(|feature| feature.name.clone()).collect();
         let explained = details.explain.map_or(0, |_| outputs.len() * (features.len() + 1));
         let entries = usize::from(details.leaves) + 4 * usize::from(details.staged.is_some());
-        let bytes = 16 * explained + 8 * entries * (trees + outputs.len());
-        Ok(Some(Self { details: details.clone(), expected: expected.clone(), features, outputs, bytes: bytes.max(1) }))
+        let bytes = 16 * explained + 8 * entries * (trees + outputs.len()) + 16 * usize::from(details.margins) * scores;
+        let margins = details.margins.then(|| model.bare().open(schema));
+        Ok(Some(Self { details: details.clone(), expected: expected.clone(), features, outputs, bytes: bytes.max(1), margins }))
     }
 
     /// Rows that are scored at once.
@@ -78,7 +84,8 @@ impl Columns {
     /// The columns, in order.
     pub fn fields(&self) -> Vec<Field> {
         let number = |name: String| Field::new(name, DataType::Float64, false);
-        let mut out = Vec::new();
+        let margins = self.outputs.iter().filter(|_| self.margins.is_some());
+        let mut out: Vec<Field> = margins.map(|output| Field::new(format!("margin{output}"), DataType::Float64, true)).collect();
         for output in &self.outputs {
             match self.details.explain {
                 Some(Explain::All) => {
@@ -102,7 +109,14 @@ impl Columns {
 
     /// The columns of all rows of a shard.
     pub fn make(&self, model: &Model, schema: &Schema, shard: &EncodedShard) -> Result<Vec<ArrayRef>, FitError> {
-        let mut out = Vec::new();
+        let mut out: Vec<ArrayRef> = Vec::new();
+        if let Some(opened) = &self.margins {
+            let (margins, outputs) = (opened.margins(shard, 0..shard.rows), self.outputs.len());
+            for output in 0..outputs {
+                let own = margins.iter().skip(output).step_by(outputs).map(|margin| (!margin.is_nan()).then_some(*margin));
+                out.push(Arc::new(own.collect::<Float64Array>()));
+            }
+        }
         if let Some(explain) = self.details.explain {
             let all = match model {
                 Model::Trees(trees) => contributions(trees, schema, shard, 0..shard.rows),

@@ -100,6 +100,7 @@ fn details(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Details {
         explain: explain.map(|count| count.map_or(Explain::All, Explain::Largest)),
         leaves: fields.get("leaves").and_then(|n| reader.boolean(n, &fields.at("leaves"))).unwrap_or(false),
         staged: staged.map(|step| step.unwrap_or(1)),
+        margins: false,
     }
 }
 
