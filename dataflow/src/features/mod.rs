@@ -14,6 +14,7 @@ pub(crate) mod numeric;
 pub(crate) mod render;
 pub(crate) mod roles;
 pub(crate) mod run;
+pub(crate) mod sparse_vector;
 pub(crate) mod trace;
 pub(crate) mod vectors;
 pub(crate) mod words;

@@ -17,7 +17,7 @@ use crate::features::kinds::beyond;
 use crate::features::lookup::{SlotLookup, TableLookup};
 use crate::features::trace::Folded;
 use crate::features::words::WordCounter;
-use crate::features::{FitError, FittedStep, Type, date_parts, hash, impute, numeric, vectors};
+use crate::features::{FitError, FittedStep, Type, date_parts, hash, impute, numeric, sparse_vector, vectors};
 
 /// A column between two operations.
 #[derive(Debug, Clone)]
@@ -259,6 +259,7 @@ fn run_plain(op: &Op, columns: &mut Columns, rows: usize) -> Result<(), FitError
             let (array, _) = plain(columns, column)?;
             (output, Values::Plain(vectors::element(column, &array, *at, *size)?, Type::Float64))
         }
+        Op::SparseVector { column, size } => (column, sparse_vector::parse(column, &plain(columns, column)?.0, *size)?),
         Op::Affine(affine) => (&affine.column, numeric::affine(affine, &plain(columns, &affine.column)?)),
         Op::Bins(bins) => (&bins.column, numeric::bins(bins, &plain(columns, &bins.column)?)),
         Op::Product(product) => {

@@ -61,6 +61,7 @@ impl<'a> Trail<'a> {
                 }
                 Op::Slots(slots) => return encoded(FeatureKind::Slots { names: slots.names.clone() }),
                 Op::Hash(hashed) if hashed.output == current => return encoded(FeatureKind::Sparse { width: hashed.size }),
+                Op::SparseVector { size, .. } => return encoded(FeatureKind::Sparse { width: *size }),
                 Op::Words(words) => {
                     return encoded(match &words.terms {
                         Terms::Known(terms) => FeatureKind::Words { names: terms.clone() },

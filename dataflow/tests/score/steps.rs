@@ -31,6 +31,7 @@ fn job_of(step: &str) -> Job {
         "count_encode" | "one_hot" | "ordinal" | "target_encode" | "woe" | "count_words" | "tf_idf" => ("city", "columns: city"),
         "hash" | "hash_words" => ("city", "columns: city, size: 16"),
         "word2vec" => ("city", "columns: city, vector_size: 3, sample: 0, epochs: 1"),
+        "sparse_vector" => ("pairs", "columns: pairs, size: 16"),
         "categorize" => ("a, b", "columns: [a, b], max_categories: 6"),
         "cyclical" | "date_parts" => ("since", "columns: since, parts: [month, day_of_week]"),
         other => panic!("say how `{other}` is tried"),
@@ -56,10 +57,11 @@ train: {{algorithm: {algorithm}}}
 fn table(rows: usize, values: usize, training: usize) -> RecordBatch {
     let value = || (0..rows).map(move |row| row % values);
     let part = (0..rows).map(|row| if row < training { "train" } else { "test" });
-    let columns: [(&str, ArrayRef); 6] = [
+    let columns: [(&str, ArrayRef); 7] = [
         ("a", Arc::new(Float64Array::from_iter_values(value().map(|v| 0.3 + v as f64)))),
         ("b", Arc::new(Float64Array::from_iter_values(value().map(|v| (v * v % 11) as f64 - 2.5)))),
         ("city", Arc::new(StringArray::from_iter_values(value().map(|v| format!("new town{v}"))))),
+        ("pairs", Arc::new(StringArray::from_iter_values(value().map(|v| format!("15:{v}.5 {v}:-2"))))),
         ("since", Arc::new(Date32Array::from_iter_values(value().map(|v| 19_000 + 17 * v as i32)))),
         ("label", Arc::new(Int64Array::from_iter_values((0..rows).map(|row| (row % 2) as i64)))),
         ("part", Arc::new(StringArray::from_iter_values(part))),

@@ -76,6 +76,13 @@ pub enum Op {
     Rename(Vec<(String, String)>),
     /// The mean of the vectors of a text's words as new columns.
     Embed(Embed),
+    /// Strings of `index:value` pairs as sparse vectors, in place.
+    SparseVector {
+        /// The string column.
+        column: String,
+        /// Length of the vectors.
+        size: u32,
+    },
 }
 
 /// A column made by an expression.
@@ -408,6 +415,7 @@ impl Op {
             Op::Unit(unit) => names(&unit.columns),
             Op::Product(product) => product.factors.iter().map(|(column, _)| column.as_str()).collect(),
             Op::Indicate { column, .. } | Op::Part { column, .. } | Op::Element { column, .. } => vec![column],
+            Op::SparseVector { column, .. } => vec![column],
             Op::Fill(fill) => vec![&fill.column],
             Op::Affine(affine) => vec![&affine.column],
             Op::Slots(slots) => vec![&slots.column],
@@ -437,6 +445,7 @@ impl Op {
             | Op::Affine(_)
             | Op::Slots(_)
             | Op::Words(_)
+            | Op::SparseVector { .. }
             | Op::Bins(_)
             | Op::Power(_)
             | Op::Quantiles(_)
@@ -460,7 +469,7 @@ impl Op {
             | Op::Embed(_)
             | Op::Unit(_)
             | Op::Element { .. } => Some(Type::Float64),
-            Op::Slots(_) | Op::Hash(_) | Op::Words(_) | Op::Rename(_) => None,
+            Op::Slots(_) | Op::Hash(_) | Op::Words(_) | Op::SparseVector { .. } | Op::Rename(_) => None,
         }
     }
 }

@@ -26,6 +26,7 @@ mod quantile_transform;
 mod rename;
 mod robust;
 mod select;
+mod sparse_vector;
 mod sql;
 mod standardize;
 pub(crate) mod target_encode;
@@ -60,6 +61,7 @@ pub const STEPS: &[Step] = &[
     tf_idf::STEP,
     hash_words::STEP,
     word2vec::STEP,
+    sparse_vector::STEP,
     date_parts::STEP,
     cyclical::STEP,
     interaction::STEP,
