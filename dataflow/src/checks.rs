@@ -118,6 +118,7 @@ impl Rows {
             tables,
             prepare,
             shard_rows,
+            scoring: None,
             model: None,
             columns: Roles::default(),
             checks: Vec::new(),

@@ -11,6 +11,7 @@ use sheaf_job::features::frame::Frame;
 use sheaf_job::{Job, JobError, Train};
 use sheaf_learn::model::Task;
 use sheaf_learn::registry::{self, ALGORITHMS};
+use sheaf_learn::target_transform::TargetTransform;
 
 use crate::features::kinds::numbers;
 use crate::features::render::{each_text, float};
@@ -152,9 +153,35 @@ fn refuse_roles(job: &Job, train: &Train, errors: &mut Vec<JobError>) {
     }
 }
 
+/// Returns an error if the job has a target transform but trains no regression model.
+fn check_transform(job: &Job) -> Option<JobError> {
+    let name = job.columns.target_transform?.name();
+    let task = task(job.train.as_ref()?).filter(|task| *task != Task::Regression)?;
+    let message = format!("the target transform `{name}` needs a regression, but the task is {}", task.name());
+    Some(JobError::at("columns.target_transform", message).hint("remove `target_transform`, or train a regression model"))
+}
+
+/// Transforms one target value.
+///
+/// # Errors
+/// The value is outside the domain of the transform.
+pub(crate) fn transform_value(column: &str, transform: TargetTransform, value: f64) -> Result<f64, FitError> {
+    let transformed = transform.apply(value);
+    if transformed.is_finite() {
+        return Ok(transformed);
+    }
+    let other = if value == 0.0 { "use `log1p`, or " } else { "" };
+    Err(FitError::Data(format!(
+        "target `{column}` has the value {value}, but `target_transform: {}` needs values that are {}; {other}remove these rows in `prepare`",
+        transform.name(),
+        transform.domain(),
+    )))
+}
+
 /// Checks the target's role against the algorithm, before any row is read.
 pub(crate) fn validate(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
     let path = "columns.target";
+    errors.extend(check_transform(job));
     let Some(train) = &job.train else { return };
     if let Err(error) = registry::learner(&train.algorithm) {
         errors.push(JobError::at("train.algorithm", error.to_string()));

@@ -17,6 +17,7 @@ use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
 use sheaf_job::{Job, Param};
 use sheaf_learn::shard::{Feature, FeatureKind, Schema};
+use sheaf_learn::target_transform::TargetTransform;
 
 use crate::features::run::{self, Typed};
 use crate::features::trace::{Folded, Trail};
@@ -36,6 +37,9 @@ pub struct View {
     pub outputs: Vec<Output>,
     /// What is learnt.
     pub target: Option<TargetSpec>,
+    /// Applied to the target in views that train. Views that evaluate read the target as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target_transform: Option<TargetTransform>,
     /// Prepared column with row weights.
     pub weight: Option<String>,
     /// Prepared column with offsets.
@@ -111,6 +115,7 @@ impl View {
             steps: Vec::new(),
             outputs: Vec::new(),
             target: None,
+            target_transform: None,
             weight: None,
             offset: None,
             query: None,
@@ -131,6 +136,12 @@ impl View {
             split: SplitRule::of(job),
             ..View::scoring(pipeline)
         }
+    }
+
+    /// Returns the view that a learner is fitted to: this one with the job's target transform.
+    #[must_use]
+    pub fn for_training(self, job: &Job) -> View {
+        View { target_transform: job.columns.target_transform, ..self }
     }
 
     /// What prediction reads: the pipeline's features, and the offset if there is one.

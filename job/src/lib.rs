@@ -13,6 +13,7 @@ mod format;
 mod monitor;
 pub mod reading;
 pub mod reference;
+mod scoring;
 mod split;
 mod time_split;
 mod tune;
@@ -22,12 +23,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_learn::algorithms::warm_start;
+use sheaf_learn::target_transform::TargetTransform;
 
 pub use csv::{CsvOptions, DateOrder};
 pub use details::{Details, Explain, MOST_CONTRIBUTIONS, MOST_ENTRIES, Refusal, not_of_trees};
 pub use evaluate::{Baseline, Confidence, Contest, Evaluate, Explanation, FOLDS, Fairness, Limit};
 pub use format::Format;
 pub use monitor::{Bound, Monitor, WITHOUT_LABELS};
+pub use scoring::{LabelUse, ScoringInput, TrainingTable};
 pub use split::{Split, Strata};
 pub use time_split::{Bounds, Since, TimeSplit, written as written_time};
 pub use tune::{MOST_TRIALS, Tune};
@@ -94,6 +97,9 @@ pub struct Job {
     /// Hidden: rows per canonical shard. It enters the fingerprint.
     #[serde(default)]
     pub shard_rows: Option<u32>,
+    /// Set if the rows are prepared for a trained model. A job file cannot set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scoring: Option<Box<ScoringInput>>,
 }
 
 /// One feature step with its id; as JSON `{"id": …, "kind": {NAME: ARGUMENTS}}`.
@@ -220,6 +226,9 @@ impl Table {
 pub struct Roles {
     /// What is learnt.
     pub target: Option<String>,
+    /// The function that a regression applies to the target before training, and inverts in every prediction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target_transform: Option<TargetTransform>,
     /// The value of the target that counts as positive (binary targets other than 0/1 and booleans).
     pub positive: Option<Value>,
     /// Row identity; several columns make a compound key.
@@ -431,6 +440,7 @@ impl Job {
             predict: None,
             write: Write::default(),
             shard_rows: None,
+            scoring: None,
         }
     }
 

@@ -32,6 +32,7 @@ pub mod search;
 pub mod shard;
 pub mod statistics;
 pub mod suggest;
+pub mod target_transform;
 pub mod task;
 pub mod text;
 pub mod tree;

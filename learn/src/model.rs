@@ -16,6 +16,7 @@ use crate::isolation::model::IsolationModel;
 use crate::kernels::Level;
 use crate::networks::NetworkModel;
 use crate::shard::{EncodedShard, FeatureKind, Schema};
+use crate::target_transform::TransformedModel;
 pub use crate::task::Task;
 use crate::trees::importance::Importance;
 use crate::trees::model::TreeModel;
@@ -68,6 +69,8 @@ kinds! {
     Network(NetworkModel),
     /// A model of two classes with a calibration or a threshold of its own.
     Decided(DecidedModel),
+    /// A regression model of a transformed target, whose predictions are converted back.
+    Transformed(TransformedModel),
 }
 
 /// What a kind of model must say; everything else is the same for all.
@@ -156,9 +159,13 @@ impl Model {
         self.kind().task()
     }
 
-    /// The model as it was trained, without calibration and threshold.
+    /// The model as it was trained, without calibration, threshold or target transform.
     pub fn bare(&self) -> &Model {
-        if let Model::Decided(decided) = self { &decided.model } else { self }
+        match self {
+            Model::Decided(decided) => &decided.model,
+            Model::Transformed(transformed) => &transformed.model,
+            model => model,
+        }
     }
 
     /// The probability from which a row is predicted to be of the positive one of two classes.

@@ -251,6 +251,7 @@ fn roles(own: &Roles, model: &Roles) -> Roles {
     let several = |own: &Vec<String>, model: &Vec<String>| if own.is_empty() { model.clone() } else { own.clone() };
     Roles {
         target: one(&own.target, &model.target),
+        target_transform: model.target_transform,
         positive: own.positive.clone().or_else(|| model.positive.clone()),
         key: several(&own.key, &model.key),
         time: one(&own.time, &model.time),

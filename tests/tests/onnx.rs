@@ -128,7 +128,7 @@ impl Cases {
         let double = match artifact.model.bare() {
             Model::Linear(_) | Model::Softmax(_) | Model::Network(_) => true,
             Model::Trees(model) => model.trees.iter().flat_map(|tree| &tree.threshold).any(|&t| !is_narrow(t)),
-            Model::Isolation(_) | Model::Clusters(_) | Model::Decided(_) => false,
+            Model::Isolation(_) | Model::Clusters(_) | Model::Decided(_) | Model::Transformed(_) => false,
         };
         let bytes_of = |x: f64| if double { x.to_le_bytes().to_vec() } else { narrow(x).to_le_bytes().to_vec() };
         let bytes: Vec<u8> = (0..shard.rows).flat_map(|row| features(shard, row)).flat_map(bytes_of).collect();

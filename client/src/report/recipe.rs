@@ -1,4 +1,4 @@
-//! What a model was made of: data, split and feature steps. Keys read, all optional: `recipe {tables, target, split, steps}`, `rows`.
+//! What a model was made of: data, split and feature steps. Keys read, all optional: `recipe {tables, target, target_transform, split, steps}`, `rows`.
 
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use crate::render::format;
 
 pub fn data(result: &Value) -> Option<String> {
     let recipe = result.get("recipe")?;
-    let said = ["tables", "target", "split"].into_iter().filter(|key| !recipe[*key].is_null());
+    let said = ["tables", "target", "target_transform", "split"].into_iter().filter(|key| !recipe[*key].is_null());
     let facts: Vec<Vec<String>> = said.map(|key| vec![key.to_owned(), plain(written(&recipe[key]))]).collect();
     let all = result["rows"]["prepared"].as_u64()?;
     let counted = |name| Some((name, result["rows"][name].as_u64()?));

@@ -98,11 +98,13 @@ impl HeldOut {
 
     async fn train(&self, lane: &mut Lane<'_>, pipeline: &Pipeline, learners: &[Train]) -> Result<Vec<Fitted>, Fault> {
         let each: Vec<_> = learners.iter().map(|train| run::seeded(&self.job, train)).collect();
-        let (algorithm, view) = (&learners[0].algorithm, self.view(pipeline));
-        match &each[..] {
-            [params] => Ok(vec![lane.train(request("train", algorithm, view, json!(params))).await?]),
-            _ => lane.train(request("train", path::NAME, view, json!({"algorithm": algorithm, "each": each}))).await,
-        }
+        let (algorithm, view) = (&learners[0].algorithm, self.view(pipeline).for_training(&self.job));
+        let fitted: Vec<Fitted> = match &each[..] {
+            [params] => vec![lane.train(request("train", algorithm, view, json!(params))).await?],
+            _ => lane.train(request("train", path::NAME, view, json!({"algorithm": algorithm, "each": each}))).await?,
+        };
+        let transform = self.job.columns.target_transform;
+        Ok(fitted.into_iter().map(|fitted| Fitted { model: fitted.model.with_target_transform(transform), ..fitted }).collect())
     }
 
     /// Each model at the threshold that the job would choose for it by these rows: at 0.5 a good model of a rare class finds nothing.

@@ -83,7 +83,8 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     let params = trained_with(job, train, report.folds.as_ref());
     let trained = learn(driver, job, (train, params), &pipeline, &dataset, earlier.as_ref()).await?;
     report.training = trained.summary();
-    let mut artifact = Artifact::new(pipeline.for_scoring(), trained.fitted.model);
+    let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
+    let mut artifact = Artifact::new(pipeline.for_scoring(), model);
     artifact.expected = trained.fitted.expected;
     let decision = Box::pin(decide::run(driver, searched, rows, report.folds.as_ref(), &mut artifact)).await?;
     report.parts.insert("decision", decision);
@@ -110,7 +111,11 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
 fn recipe(job: &Job) -> Value {
     let tables: Vec<&String> = job.tables.iter().filter(|table| table.sql.is_none()).map(|table| &table.name).collect();
     let steps: Vec<Value> = job.features.iter().map(|step| json!({"name": step.name, "arguments": step.args})).collect();
-    json!({"tables": tables, "target": job.columns.target, "split": split::in_words(job), "steps": steps})
+    let mut recipe = json!({"tables": tables, "target": job.columns.target, "split": split::in_words(job), "steps": steps});
+    if let Some(transform) = job.columns.target_transform {
+        recipe["target_transform"] = json!(transform);
+    }
+    recipe
 }
 
 /// The model that the job has just made, as its result names it.
@@ -333,7 +338,7 @@ async fn learn(
     }
     let params = json!(params);
     let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() };
-    let request = FitRequest { label: "train".into(), view: View::features(job, pipeline), program };
+    let request = FitRequest { label: "train".into(), view: View::features(job, pipeline).for_training(job), program };
     let (value, ended) = phases::measure(driver, dataset, request, true).await?;
     let fitted: Fitted = serde_json::from_value(value).map_err(|e| Fault::internal(format!("read the fitted model: {e}")))?;
     for warning in &fitted.warnings {

@@ -111,6 +111,7 @@ fn static_errors(job: &Job, artifact: &Artifact) -> Vec<JobError> {
         ("publish", job.publish.is_some()),
         ("columns.positive", job.columns.positive.is_some()),
         ("columns.offset", job.columns.offset.is_some()),
+        ("columns.target_transform", job.columns.target_transform.is_some()),
     ];
     let refused =
         |path: &str| JobError::at(path, format!("`{path}` beside `model`: the model is as it is, and every row is `test`"));

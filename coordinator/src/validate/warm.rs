@@ -100,6 +100,11 @@ fn of_columns(job: &Job, record: &Record, artifact: &Artifact, reference: &str) 
         let (own, offset) = (name(&own.offset), name(&artifact.pipeline.offset));
         refuse("columns.offset", format!("the offset is {own}, that of {reference} is {offset}: it must stay the same"));
     }
+    if own.target_transform != artifact.model.target_transform() {
+        let [own, earlier] = [own.target_transform, artifact.model.target_transform()].map(|t| t.map_or("none", |t| t.name()));
+        let message = format!("the target transform is {own}, but that of {reference} is {earlier}; it must stay the same");
+        refuse("columns.target_transform", message);
+    }
     // What is as it was may be said again, so that the model's own job file can be run with `warm_start`.
     let changed = [
         ("features", !job.features.is_empty() && job.features != record.job.features),

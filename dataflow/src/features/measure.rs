@@ -125,6 +125,11 @@ fn judge_numbers(fitting: &mut Fitting, role: &str, column: &str, output: &Momen
         let message = format!("{role} `{column}` is infinite in {infinite} of {rows} rows; remove these rows in `prepare`");
         return Err(FitError::Data(message));
     }
+    if let Some(transform) = fitting.roles.target_transform.filter(|_| role == "target") {
+        for least in parts.iter().filter_map(|(_, m)| m.min) {
+            target::transform_value(column, transform, least)?;
+        }
+    }
     if role == "weight" && parts.iter().any(|(_, m)| m.min.is_some_and(|min| min < 0.0)) {
         return Err(FitError::Data(format!("weight `{column}` is negative in some rows; weights are at least 0")));
     }
@@ -194,6 +199,7 @@ impl<'a> Wave<'a> {
         let mut view = View { steps, split, held_out, outputs: outputs.collect(), ..View::of(fitting.inputs.clone()) };
         if self.asked.iter().any(|(statistic, _)| statistic.reads_target()) {
             (view.target, view.weight) = (fitting.target.clone(), fitting.roles.weight.clone());
+            view.target_transform = fitting.roles.target_transform;
             view.row_ids = RowIds::OfRows;
         }
         let (name, params) = match self.asked.as_slice() {

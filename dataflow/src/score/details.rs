@@ -10,6 +10,7 @@ use sheaf_job::{Details, Explain, not_of_trees};
 use sheaf_learn::explain::linear;
 use sheaf_learn::model::{Model, Score, Task};
 use sheaf_learn::shard::{EncodedShard, Schema};
+use sheaf_learn::target_transform::TargetTransform;
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::shap::contributions;
 
@@ -25,6 +26,8 @@ const FEWEST: usize = 64;
 pub(super) struct Columns {
     details: Details,
     expected: Vec<f64>,
+    /// Inverted in staged predictions. Contributions stay on the transformed scale, where they add up.
+    transform: Option<TargetTransform>,
     features: Vec<String>,
     /// What tells the columns of one output from those of another: nothing, or the class.
     outputs: Vec<String>,
@@ -68,7 +71,15 @@ impl Columns {
         let entries = usize::from(details.leaves) + 4 * usize::from(details.staged.is_some());
         let bytes = 16 * explained + 8 * entries * (trees + outputs.len()) + 16 * usize::from(details.margins) * scores;
         let margins = details.margins.then(|| model.bare().open(schema));
-        Ok(Some(Self { details: details.clone(), expected: expected.clone(), features, outputs, bytes: bytes.max(1), margins }))
+        Ok(Some(Self {
+            details: details.clone(),
+            expected: expected.clone(),
+            transform: model.target_transform(),
+            features,
+            outputs,
+            bytes: bytes.max(1),
+            margins,
+        }))
     }
 
     /// Rows that are scored at once.
@@ -180,6 +191,9 @@ impl Columns {
             picked.extend(kept.iter().flat_map(|round| &row[round * outputs..(round + 1) * outputs]));
         }
         trees.link.predict(&mut picked, outputs);
+        if let Some(transform) = self.transform {
+            picked.iter_mut().for_each(|prediction| *prediction = transform.invert(*prediction));
+        }
         let list = |output: usize| {
             let values = Float64Array::from_iter_values(picked.iter().skip(output).step_by(outputs).copied());
             lists(item(DataType::Float64), shard.rows, Arc::new(values))

@@ -23,6 +23,7 @@ use crate::features::{FitError, Type};
 use crate::prepared::PreparedShard;
 use crate::queries;
 use crate::split::{Grouped, Places, group};
+use crate::target::transform_value;
 use crate::view::beside::CompiledBeside;
 use crate::view::{Output, RowIds, Source, Test, View};
 
@@ -267,10 +268,11 @@ impl CompiledView {
     }
 
     fn read_target(&self, batch: &RecordBatch) -> Result<Option<Vec<f64>>, FitError> {
-        match (&self.view.target, &self.target) {
-            (Some(spec), Some(reading)) => spec.read(&reading.read(batch)?).map(Some),
-            _ => Ok(None),
-        }
+        let (Some(spec), Some(reading)) = (&self.view.target, &self.target) else { return Ok(None) };
+        let values = spec.read(&reading.read(batch)?)?;
+        let Some(transform) = self.view.target_transform else { return Ok(Some(values)) };
+        let transformed = values.into_iter().map(|value| transform_value(&spec.column, transform, value));
+        transformed.collect::<Result<_, _>>().map(Some)
     }
 
     /// Weight or offset; a null is an error.

@@ -6,6 +6,7 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use sheaf_job::Param;
 use sheaf_learn::shard::FeatureKind;
+use sheaf_learn::target_transform::TargetTransform;
 
 use crate::features::Type;
 use crate::features::run::{self, Lowered, Typed};
@@ -62,7 +63,8 @@ impl View {
         let trail = Trail::of(&self.steps);
         let outputs = self.outputs.iter().enumerate();
         out.extend(outputs.map(|(at, output)| (Part::Column(at), self.made(&all, &trail, &output.name, &output.source))));
-        out.extend(self.target.as_ref().map(|t| (Part::Target, text(&("target", t)))));
+        let target = self.target_transform.map_or("target", TargetTransform::name);
+        out.extend(self.target.as_ref().map(|t| (Part::Target, text(&(target, t)))));
         out.extend(self.weight.as_ref().map(|w| (Part::Weight, text(&("weight", w)))));
         out.extend(self.offset.as_ref().map(|o| (Part::Offset, text(&("offset", o)))));
         out.extend(self.query.as_ref().map(|q| (Part::Query, text(&("query", q)))));

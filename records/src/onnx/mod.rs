@@ -18,6 +18,7 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use sheaf_learn::model::{Model, Task};
 use sheaf_learn::shard::{FeatureKind, Schema};
+use sheaf_learn::target_transform::TargetTransform;
 use sheaf_learn::trees::objective::Link;
 
 use self::graph::{Graph, ML, Name, int};
@@ -154,11 +155,32 @@ fn outputs(
             Ok(())
         }
         _ => {
-            linked(graph, link, elements, scores, 1, "prediction");
+            if let Some(transform) = model.target_transform() {
+                let transformed = linked(graph, link, elements, scores, 1, "transformed_prediction");
+                invert_transform(graph, transform, elements, &transformed);
+            } else {
+                linked(graph, link, elements, scores, 1, "prediction");
+            }
             graph.output("prediction", elements, Some(1), "");
             Ok(())
         }
     }
+}
+
+/// Adds the nodes that convert a prediction of the transformed target to `prediction`, in the original unit.
+fn invert_transform(graph: &mut Graph, transform: TargetTransform, elements: i32, transformed: &Name) {
+    match transform {
+        TargetTransform::Log => graph.node("Exp", &[transformed], Vec::new(), "prediction"),
+        TargetTransform::Log1p => {
+            let one = graph.numbers("target_shift", elements, &[1], &[1.0]);
+            let shifted = graph.node("Exp", &[transformed], Vec::new(), "shifted_prediction");
+            graph.node("Sub", &[&shifted, &one], Vec::new(), "prediction")
+        }
+        TargetTransform::Sqrt => {
+            let root = graph.node("Relu", &[transformed], Vec::new(), "root_of_prediction");
+            graph.node("Mul", &[&root, &root], Vec::new(), "prediction")
+        }
+    };
 }
 
 /// From mean path lengths to `prediction`, 2^−length, and `anomaly` where there is a threshold.

@@ -130,7 +130,9 @@ impl Batches {
 /// The loss that a trial must reach to beat the `best` value so far, where it may give up: there are no folds or rungs to stop it at.
 pub fn bar(job: &Job, train: &Train, best: f64) -> Option<f64> {
     let tune = job.tune.as_ref().filter(|tune| tune.prune && !tune.maximize && tune.search != Method::Halving)?;
-    loss_at(&train.algorithm, &train.params, &tune.metric, best).filter(|_| job.folds().is_none())
+    // With a target transform, the learner's loss and the metric are on different scales.
+    let is_comparable = job.folds().is_none() && job.columns.target_transform.is_none();
+    loss_at(&train.algorithm, &train.params, &tune.metric, best).filter(|_| is_comparable)
 }
 
 /// The job of a trial, and its learner with the trial's part of the trees or epochs.

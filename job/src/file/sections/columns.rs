@@ -1,6 +1,7 @@
 //! `columns`: the roles of prepared columns.
 
 use serde_json::{Value, json};
+use sheaf_learn::target_transform::TargetTransform;
 
 use crate::Roles;
 
@@ -10,7 +11,19 @@ use crate::file::yaml::Node;
 
 const COLUMNS: Grammar = Grammar {
     what: "`columns`",
-    keys: &["target", "positive", "key", "time", "group", "query", "weight", "offset", "categorical", "ignore"],
+    keys: &[
+        "target",
+        "target_transform",
+        "positive",
+        "key",
+        "time",
+        "group",
+        "query",
+        "weight",
+        "offset",
+        "categorical",
+        "ignore",
+    ],
     hidden: &[],
     later: &["user", "item"],
     peers: &[
@@ -45,6 +58,7 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Roles {
     let Some(fields) = reader.fields(node, "columns", &COLUMNS) else { return Roles::default() };
     let roles = Roles {
         target: one(reader, &fields, "target"),
+        target_transform: fields.get("target_transform").and_then(|n| target_transform(reader, n)),
         positive: fields.get("positive").and_then(|n| positive(reader, n)),
         key: several(reader, &fields, "key"),
         time: one(reader, &fields, "time"),
@@ -65,6 +79,11 @@ fn one(reader: &mut Reader<'_>, fields: &Fields<'_>, role: &str) -> Option<Strin
 
 fn several(reader: &mut Reader<'_>, fields: &Fields<'_>, role: &str) -> Vec<String> {
     fields.get(role).and_then(|n| reader.names(n, &fields.at(role))).unwrap_or_default()
+}
+
+fn target_transform(reader: &mut Reader<'_>, node: &Node) -> Option<TargetTransform> {
+    let name = reader.word(node, "columns.target_transform", &TargetTransform::ALL.map(TargetTransform::name), &[])?;
+    TargetTransform::ALL.into_iter().find(|transform| transform.name() == name)
 }
 
 fn positive(reader: &mut Reader<'_>, node: &Node) -> Option<Value> {
@@ -101,6 +120,7 @@ pub fn schema() -> Value {
         "additionalProperties": false,
         "properties": {
             "target": one,
+            "target_transform": {"enum": TargetTransform::ALL.map(TargetTransform::name)},
             "positive": {"type": ["string", "number", "boolean"]},
             "key": columns_schema(),
             "time": one,

@@ -133,6 +133,7 @@ pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
         predict,
         write,
         shard_rows: shard_rows.and_then(|r| u32::try_from(r).ok()),
+        scoring: None,
     };
     tune::read(reader, fields.get("tune"), learners, &mut job);
     job.monitor = fields.get("monitor").and_then(|n| monitor::read(reader, n, &job)).map(Box::new);

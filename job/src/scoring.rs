@@ -1,0 +1,45 @@
+//! What a trained model expects of the rows that it scores. It is derived from the model and is not part of a job file.
+
+use serde::{Deserialize, Serialize};
+
+use crate::CsvOptions;
+
+/// Tells the planner that a job prepares rows for a trained model.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ScoringInput {
+    /// The query that gives the model's prepared rows. It is the job's `prepare` or one of its views.
+    pub query: String,
+    /// The prepared columns that predictions depend on.
+    pub features: Vec<String>,
+    /// The prepared columns that are written with the predictions.
+    pub keep: Vec<String>,
+    /// The tables as training read them.
+    pub tables: Vec<TrainingTable>,
+    /// Whether the rows need a label.
+    pub labels: LabelUse,
+}
+
+/// The columns that a table had in training.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TrainingTable {
+    /// The table's name in SQL.
+    pub name: String,
+    /// The name and type name of each column, in order.
+    pub columns: Vec<(String, String)>,
+    /// How numbers, dates and missing values were spelled in text.
+    pub text: CsvOptions,
+}
+
+/// What scoring does with the filters and expressions that only serve the label.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LabelUse {
+    /// They stay, because the model is evaluated.
+    Required,
+    /// The filters are dropped, and the label is computed only if its source columns are present.
+    Optional,
+    /// They are dropped, whichever columns are present.
+    Ignored,
+}
