@@ -7,7 +7,7 @@ use arrow::datatypes::Schema as ArrowSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_job::features::frame::{Col, Frame, Kind};
-use sheaf_job::features::{Planned, PlannedStep};
+use sheaf_job::features::{Planned, PlannedStep, TargetType};
 use sheaf_job::{Job, JobError, Roles};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::program::ProgramSpec;
@@ -88,7 +88,7 @@ pub struct Fitting {
     /// The fold whose rows nothing is learnt from.
     pub(crate) held_out: Option<u32>,
     pub(crate) roles: Roles,
-    /// Kind of target that the algorithm asks for; `None` without training, or where nothing is to be learnt.
+    /// Whether the target holds class labels; `None` if neither a learner nor a feature step reads it.
     pub(crate) classifier: Option<bool>,
     /// Whether these are many classes.
     pub(crate) multiclass: bool,
@@ -106,14 +106,15 @@ impl Fitting {
     pub fn new(job: &Job, prepared: &ArrowSchema) -> Result<Fitting, Vec<JobError>> {
         let plan = features::plan(job, prepared)?;
         let uses = uses::uses(job, prepared, &plan);
-        let classifier = target::kind_of(job);
+        let classifier = target::kind_of(job).or(plan.transform_target.map(|read_as| read_as != TargetType::Numbers));
         let mut out = Fitting {
             inputs: plan.inputs,
             split: SplitRule::of(job),
             held_out: None,
             roles: job.columns.clone(),
             classifier,
-            multiclass: job.train.as_ref().is_some_and(target::is_multiclass),
+            multiclass: job.train.as_ref().is_some_and(target::is_multiclass)
+                || plan.transform_target == Some(TargetType::Multiclass),
             facts: VecDeque::new(),
             steps: plan.steps,
             target: None,

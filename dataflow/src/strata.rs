@@ -28,7 +28,7 @@ pub fn look(column: &str, prepared: &Schema, seed: u64, shares: &[f64]) -> FitRe
 /// What such a look has found.
 ///
 /// # Errors
-/// It is another program's result, or rows have no class.
+/// It is another program's result, rows have no class, or a numeric column has a value that is not an integer.
 pub fn found(request: &FitRequest, result: Value) -> Result<Vec<Cuts>, FitError> {
     let found: StrataOutput = facts::read(&request.label, result)?;
     let column = request.view.outputs.first().map_or("", |output| output.name.as_str());
@@ -39,5 +39,14 @@ pub fn found(request: &FitRequest, result: Value) -> Result<Vec<Cuts>, FitError>
             found.nulls
         )));
     }
-    Ok(found.classes.into_iter().map(|class| (String::from_utf8_lossy(&class.value.0).into_owned(), class.cuts)).collect())
+    let cuts: Vec<Cuts> =
+        found.classes.into_iter().map(|class| (String::from_utf8_lossy(&class.value.0).into_owned(), class.cuts)).collect();
+    // Floats may hold class labels, as in Spark. The canonical text of a whole number has no decimal point.
+    let numeric = request.view.columns.iter().any(|(name, ty)| name == column && ty.is_number());
+    match cuts.iter().find(|(value, _)| numeric && value.parse::<i128>().is_err()) {
+        None => Ok(cuts),
+        Some((value, _)) => Err(FitError::Data(format!(
+            "`{column}` has the value {value}, but a stratified split needs class labels; name a column of integers or text in `split.column`, or use `by: random`"
+        ))),
+    }
 }

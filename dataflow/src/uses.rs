@@ -52,6 +52,7 @@ fn why(job: &Job, plan: &Plan, col: &Col, feature: bool) -> String {
             Some(_) => "measures the scores; never learnt".into(),
             None => "never learnt, and no feature".into(),
         },
+        Some("target") if plan.transform_target.is_some() => "feature steps are fitted against it".into(),
         Some("target") => format!("{algorithm} learns it"),
         Some("key") => "identifies the row".into(),
         Some("weight") => "weighs the row".into(),

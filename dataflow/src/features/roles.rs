@@ -144,7 +144,7 @@ fn types(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
     }
     if let Some(Split::Random { strata: Some(strata), .. }) = &job.split
         && let Some(col) = strata.column.as_ref().or(job.columns.target.as_ref()).and_then(|name| frame.get(name))
-        && !col.ty().is_some_and(Type::is_category)
+        && !col.ty().is_some_and(|ty| ty.is_category() || ty.is_number())
     {
         let message =
             format!("column `{}` is {}; a stratified split takes the same share of every class", col.name, col.kind.name());

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::frame::{Col, Frame, Kind};
 use super::step::Planned;
 use super::steps::{self, one_hot};
+use super::supervised::TargetType;
 use super::types::Type;
 use super::vectors::taken_apart;
 use crate::{FeatureStep, Job, JobError, Param};
@@ -35,6 +36,8 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// Last thing that happened to a column, for plans: name → words.
     pub notes: BTreeMap<String, String>,
+    /// How the steps of a job without `train` read the target; `None` if no step reads it, or if the job trains.
+    pub transform_target: Option<TargetType>,
 }
 
 impl Plan {
@@ -86,6 +89,8 @@ pub struct Planner<'a> {
     notes: BTreeMap<String, String>,
     /// A column's type is unknown after an error: errors that would follow from it are not shown.
     pub broken: bool,
+    /// See [`Plan::transform_target`].
+    pub(super) transform_target: Option<TargetType>,
 }
 
 /// Validates the steps of a job over the columns before the first one; `errors` are those that were found in them.
@@ -94,8 +99,17 @@ pub struct Planner<'a> {
 /// Every error, with its place in the job file.
 pub fn plan(job: &Job, frame: Frame, errors: Vec<JobError>, sql: &dyn Sql) -> Result<Plan, Vec<JobError>> {
     let (inputs, roles) = (frame.inputs(), frame.cols.clone());
-    let mut planner =
-        Planner { job, sql, frame, place: String::new(), errors, warnings: Vec::new(), notes: BTreeMap::new(), broken: false };
+    let mut planner = Planner {
+        job,
+        sql,
+        frame,
+        place: String::new(),
+        errors,
+        warnings: Vec::new(),
+        notes: BTreeMap::new(),
+        broken: false,
+        transform_target: None,
+    };
     let mut steps = Vec::new();
     for (i, step) in job.features.iter().enumerate() {
         planner.step(i, step, &mut steps);
@@ -106,7 +120,15 @@ pub fn plan(job: &Job, frame: Frame, errors: Vec<JobError>, sql: &dyn Sql) -> Re
     if !planner.errors.is_empty() {
         return Err(planner.errors);
     }
-    Ok(Plan { inputs, steps, roles, frame: planner.frame, warnings: planner.warnings, notes: planner.notes })
+    Ok(Plan {
+        inputs,
+        steps,
+        roles,
+        frame: planner.frame,
+        warnings: planner.warnings,
+        notes: planner.notes,
+        transform_target: planner.transform_target,
+    })
 }
 
 impl Planner<'_> {

@@ -9,6 +9,7 @@ use crate::features::facts::{Facts, NotFitted, Statistic};
 use crate::features::frame::Col;
 use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Change, Planned, Refusal, Step, Takes, Written, planned};
+use crate::features::supervised::TargetType;
 use crate::features::types::Type;
 
 /// Most values of a column of categories.
@@ -26,7 +27,7 @@ pub const STEP: Step = Step {
                 "by",
                 Range::Word(&["test", "mutual_information", "variance"]),
                 Unsaid::Is("test"),
-                "test: χ² of categories and classes, else an F test; mutual_information: of categories and classes, numbers binned before; variance: the target is not asked",
+                "test: χ² of categories and classes, else an F test; mutual_information: of categories and classes, numbers binned before; variance: population variance (Spark uses the sample variance), which needs no target",
             )
             .same(&["score_func"]),
             TOP,
@@ -35,6 +36,8 @@ pub const STEP: Step = Step {
             row("fdr", SHARE, Unsaid::Depends("none"), "the same, so that at most this share of those kept is expected to be there by chance (Benjamini and Hochberg 1995)"),
             row("fwe", SHARE, Unsaid::Depends("none"), "the same, so that this is the chance that any of those kept is there by chance (Bonferroni)"),
             row("above", FROM_0, Unsaid::Depends("none"), "keeps columns with a larger score").same(&["threshold"]),
+            row("target_type", Range::Word(&["categorical", "continuous"]), Unsaid::Depends("from the task, or else from the column's type"), "whether a numeric target holds class labels, in a job without `train`")
+                .same(&["label_type"]),
         ],
         kept,
     ),
@@ -72,6 +75,7 @@ struct Select {
     fdr: Option<f64>,
     fwe: Option<f64>,
     above: Option<f64>,
+    target_type: Option<String>,
 }
 
 /// A column, its score, and its p-value where it has one.
@@ -83,9 +87,7 @@ impl Arguments for Select {
         let takes = "columns of numbers or categories, not encoded yet";
         let own = |column: &Col| column.ty().is_some_and(fits);
         let names = planner.select(&self.columns, own, own, takes, false);
-        if self.by != "variance" && planner.job.columns.target.is_none() {
-            planner.error("by", "there is no target to test against", "name one in `columns.target`, or write `by: variance`");
-        }
+        let reminder = if self.by == "variance" { None } else { self.check_target(planner) };
         let is_text = |name: &&String| {
             let column = planner.frame.get(name);
             column.is_some_and(|c| c.categorical || c.ty().is_some_and(|ty| !ty.is_numeric_feature()))
@@ -100,12 +102,36 @@ impl Arguments for Select {
         let statistic =
             if self.by == "variance" { Statistic::Moments } else { Statistic::Relations { limit: MOST_VALUES, texts } };
         let (label, columns) = (format!("select ({})", self.by), names.clone());
-        let change = move |facts: &mut Facts<'_>| Ok(Change { left_out: self.left_out(&names, facts)?, ..Change::default() });
+        let change = move |facts: &mut Facts<'_>| {
+            if let Some(reminder) = &reminder {
+                facts.say(reminder);
+            }
+            Ok(Change { left_out: self.left_out(&names, facts)?, ..Change::default() })
+        };
         vec![Planned::change(label, statistic, columns, change)]
     }
 }
 
 impl Select {
+    /// Checks that the target suits the test. Returns a warning if it is only assumed to be continuous.
+    fn check_target(&self, planner: &mut Planner<'_>) -> Option<String> {
+        let categorical = self.target_type.as_deref().map(|word| word == "categorical");
+        let needs_classes = self.by == "mutual_information";
+        let preferred = if categorical.unwrap_or(needs_classes) { TargetType::Multiclass } else { TargetType::Numbers };
+        let continuous = planner.resolve_target("by", preferred)? == TargetType::Numbers;
+        let name = planner.job.columns.target.clone()?;
+        if categorical == Some(continuous) {
+            let actual = if continuous { "continuous" } else { "categorical" };
+            let message = format!("target `{name}` is {actual}, according to the task, its type or an earlier step");
+            planner.error("target_type", message, "remove `target_type`");
+        } else if needs_classes && continuous {
+            let message = format!("mutual information needs class labels, and target `{name}` is continuous");
+            planner.error("by", message, "use `by: test`");
+        }
+        let assumed = continuous && categorical.is_none() && planner.job.train.is_none();
+        assumed.then(|| format!("treats target `{name}` as continuous; set `target_type: categorical` if it holds class labels"))
+    }
+
     fn left_out(&self, names: &[String], facts: &mut Facts<'_>) -> Result<Vec<String>, NotFitted> {
         let mut scored: Vec<Scored> = Vec::with_capacity(names.len());
         for name in names {

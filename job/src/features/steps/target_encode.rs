@@ -4,9 +4,7 @@
 use serde::Deserialize;
 use serde_json::json;
 use sheaf_learn::parameter::{FROM_0, NAME, Range, Unsaid, row};
-use sheaf_learn::registry;
 use sheaf_learn::statistics::category_targets::{ByFold, ColumnTargets, Tally};
-use sheaf_learn::task::Task;
 
 use super::one_hot::MOST_CATEGORIES;
 use crate::Split;
@@ -15,6 +13,7 @@ use crate::features::frame::{Col, Kind};
 use crate::features::op::{Crossed, Numbers, Op, Table};
 use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use crate::features::supervised::TargetType;
 use crate::features::types::Type;
 
 pub const STEP: Step = Step {
@@ -111,20 +110,31 @@ pub(super) fn plan(
 
 /// There must be a target, and one whose mean says something.
 fn refuse_without_target(planner: &mut Planner<'_>) {
-    let train = planner.job.train.as_ref().filter(|_| planner.job.columns.target.is_some());
-    let task = train.and_then(|train| registry::task(&train.algorithm, &train.params));
-    match task {
-        Some(Task::Multiclass) => {
+    let job = planner.job;
+    if refuse_unsupervised(planner) {
+        return;
+    }
+    if planner.resolve_target("columns", TargetType::Numbers) == Some(TargetType::Multiclass) {
+        if job.train.is_none() {
+            // Class labels have a mean only if they are binary, which is checked when they are read.
+            planner.resolve_target("columns", TargetType::Binary);
+        } else {
             let hint = "encode the column by one_hot or count_encode, or leave it to a learner of trees";
             planner.error("columns", "a target of many classes has no mean", hint);
         }
-        Some(task) if task.facts().learns_target => {}
-        _ => planner.error(
-            "columns",
-            "nothing is learnt here, so that there is no target to encode by",
-            "add `columns: {target: …}` and `train`",
-        ),
     }
+}
+
+/// Records an error and returns true if the learner must not see the target, which then only serves to evaluate it.
+pub(super) fn refuse_unsupervised(planner: &mut Planner<'_>) -> bool {
+    let Some(train) = &planner.job.train else { return false };
+    let task = sheaf_learn::registry::task(&train.algorithm, &train.params);
+    let unsupervised = task.is_some_and(|task| !task.facts().learns_target);
+    if unsupervised {
+        let message = format!("{} is unsupervised, so its features cannot be encoded by a target", train.algorithm);
+        planner.error("columns", message, "use one_hot or count_encode instead");
+    }
+    unsupervised
 }
 
 /// What the rows of some folds say of each category.

@@ -3,13 +3,12 @@
 use serde::Deserialize;
 use sheaf_learn::math;
 use sheaf_learn::parameter::{FROM_0, NAME, Range, Unsaid, row};
-use sheaf_learn::registry;
 use sheaf_learn::statistics::category_targets::Tally;
-use sheaf_learn::task::Task;
 
 use super::target_encode;
 use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use crate::features::supervised::TargetType;
 
 pub const STEP: Step = Step {
     name: "woe",
@@ -40,9 +39,8 @@ struct Woe {
 
 impl Arguments for Woe {
     fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let train = planner.job.train.as_ref().filter(|_| planner.job.columns.target.is_some());
-        let task = train.and_then(|train| registry::task(&train.algorithm, &train.params));
-        if task != Some(Task::Binary) {
+        let supervised = !target_encode::refuse_unsupervised(planner);
+        if supervised && planner.resolve_target("columns", TargetType::Binary).is_some_and(|found| found != TargetType::Binary) {
             planner.error(
                 "columns",
                 "evidence is for or against one of two classes",

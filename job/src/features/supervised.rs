@@ -1,0 +1,74 @@
+//! The target of supervised feature steps, such as feature selection and target encoding.
+//!
+//! With a `train` section, the learner's task determines whether the target holds numbers or class labels. In a transform job,
+//! the first supervised step determines it, and the steps after it read the target in the same way.
+
+use sheaf_learn::registry;
+use sheaf_learn::task::Task;
+
+use super::frame::Col;
+use super::plan::Planner;
+use super::types::Type;
+use crate::Job;
+
+/// How supervised steps read the target column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TargetType {
+    /// Continuous values.
+    Numbers,
+    /// Exactly two class labels, one of which is positive.
+    Binary,
+    /// Two or more class labels.
+    Multiclass,
+}
+
+impl Planner<'_> {
+    /// Returns how a supervised step reads the target, or records an error at the step's `key` and returns `None`.
+    ///
+    /// In a transform job, `preferred` applies unless the job or an earlier step implies another type.
+    pub(super) fn resolve_target(&mut self, key: &str, preferred: TargetType) -> Option<TargetType> {
+        let job = self.job;
+        let Some(name) = &job.columns.target else {
+            self.error(key, "this step needs a target, and the job has none", "name the column in `columns.target`");
+            return None;
+        };
+        if let Some(train) = &job.train {
+            // An unknown algorithm is reported with the `train` section.
+            return match registry::task(&train.algorithm, &train.params)? {
+                Task::Multiclass => Some(TargetType::Multiclass),
+                Task::Binary | Task::Anomaly => Some(TargetType::Binary),
+                task if task.facts().learns_target => Some(TargetType::Numbers),
+                _ => {
+                    let message = format!("this step needs a target, and {} does not use one", train.algorithm);
+                    self.error(key, message, "remove the step, or run it in a separate job without `train`");
+                    None
+                }
+            };
+        }
+        // An unknown column is reported with the `columns` section.
+        let column = self.frame.get(name)?;
+        if !column.ty().is_some_and(|ty| ty.is_numeric_feature() || ty == Type::Text) {
+            let message = format!("target `{name}` has type {}; it must be numeric, boolean or text", column.kind.name());
+            self.error(key, message, "cast it in `prepare`, or name another column");
+            return None;
+        }
+        let implied = self.transform_target.or_else(|| implied_type(job, column));
+        self.transform_target = Some(match (implied, preferred) {
+            // Binary labels also suit a step that takes any number of classes.
+            (Some(TargetType::Multiclass), TargetType::Binary) => TargetType::Binary,
+            (implied, preferred) => implied.unwrap_or(preferred),
+        });
+        self.transform_target
+    }
+}
+
+/// Returns the type that the column's data type or `columns.positive` implies, if any.
+fn implied_type(job: &Job, target: &Col) -> Option<TargetType> {
+    if job.columns.positive.is_some() || target.ty() == Some(Type::Bool) {
+        Some(TargetType::Binary)
+    } else if target.ty() == Some(Type::Text) {
+        Some(TargetType::Multiclass)
+    } else {
+        None
+    }
+}
