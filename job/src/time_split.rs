@@ -27,6 +27,9 @@ pub struct TimeSplit {
     /// Times between equal parts of all rows, known then, too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<i64>,
+    /// Whether the column holds dates rather than timestamps, known then, too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dates: bool,
 }
 
 /// Into how many equal parts rows are cut.
@@ -118,6 +121,14 @@ impl TimeSplit {
         }
     }
 
+    /// Rounds a bound up to the first day, or for timestamps the first whole second, that is not before it.
+    ///
+    /// A duration is counted back from just after the newest row, so a row at the rounded-down time is in the earlier segment.
+    pub fn round_up(&self, bound: i64) -> i64 {
+        let unit = if self.dates { 86_400 * SECOND_NS } else { SECOND_NS };
+        bound.saturating_add((unit - bound.rem_euclid(unit)) % unit)
+    }
+
     fn empty(&self, path: &str, message: &str, [oldest, newest]: [i64; 2]) -> JobError {
         let (from, to) = (written(oldest), written(newest));
         JobError::at(path, format!("{message}: rows are from {from} to {to}"))
@@ -171,6 +182,14 @@ mod tests {
         assert_eq!(found.test, [90 * DAY + STEP_NS, 100 * DAY + STEP_NS]);
         assert_eq!(found.validation, [84 * DAY + STEP_NS, 89 * DAY + STEP_NS]);
         assert_eq!(found.train, 83 * DAY + STEP_NS);
+    }
+
+    #[test]
+    fn bounds_round_up_to_the_resolution_of_the_column() {
+        let (dates, timestamps) = (TimeSplit { dates: true, ..Default::default() }, TimeSplit::default());
+        let bounds = [-DAY + STEP_NS, 3 * DAY - STEP_NS, 3 * DAY, 3 * DAY + STEP_NS];
+        assert_eq!(bounds.map(|bound| dates.round_up(bound)), [0, 3 * DAY, 3 * DAY, 4 * DAY]);
+        assert_eq!(bounds.map(|bound| timestamps.round_up(bound)), [-DAY + SECOND_NS, 3 * DAY, 3 * DAY, 3 * DAY + SECOND_NS]);
     }
 
     #[test]

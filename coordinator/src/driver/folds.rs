@@ -145,7 +145,7 @@ pub async fn validate(
 /// Where a fold begins, in a split by time.
 fn begins(job: &Job, fold: u32) -> Option<String> {
     let Some(Split::Time(split)) = &job.split else { return None };
-    Some(written_time(split.past(fold)?.bounds?.validation[0]))
+    Some(written_time(split.round_up(split.past(fold)?.bounds?.validation[0])))
 }
 
 async fn test(

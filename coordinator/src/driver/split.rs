@@ -3,6 +3,7 @@
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::Planned;
 use sheaf_dataflow::{strata, times};
+use sheaf_job::features::Type;
 use sheaf_job::{Job, Split, Strata, TimeSplit, written_time};
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::fault::Fault;
@@ -34,7 +35,8 @@ async fn by_time(
             let column = split.column.as_ref().or(job.columns.time.as_ref());
             let request = times::look(column.map_or("", String::as_str), &planned.schema, &split.shares());
             let found = phases::measure(driver, dataset, request.clone(), false).await?.0;
-            let settled = split.settle(&times::found(&request, found)?)?;
+            let dates = request.view.columns.iter().any(|(name, ty)| Some(name) == column && *ty == Type::Date);
+            let settled = TimeSplit { dates, ..split.clone() }.settle(&times::found(&request, found)?)?;
             driver.finish(&settled).await?;
             settled
         }
@@ -89,11 +91,11 @@ pub fn in_words(job: &Job) -> String {
 /// Where segments begin, for people.
 fn told(split: &TimeSplit) -> String {
     let Some(bounds) = split.bounds else { return String::new() };
-    let mut text = format!("rows before {} train", written_time(bounds.train));
+    let mut text = format!("rows before {} train", written_time(split.round_up(bounds.train)));
     for (name, is_there, [from, _]) in [("validation", &split.validation, bounds.validation), ("test", &split.test, bounds.test)]
     {
         if is_there.is_some() {
-            text.push_str(&format!(", {name} begins at {}", written_time(from)));
+            text.push_str(&format!(", {name} begins at {}", written_time(split.round_up(from))));
         }
     }
     text
