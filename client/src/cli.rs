@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use sheaf_job::file::parse_duration as duration;
 use sheaf_records::exit::Exit;
 use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::telemetry::LogFormat;
@@ -494,27 +495,6 @@ fn pair(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// A span of time: a number with `ms`, `s`, `m`, `h` or `d`; seconds without a unit.
-fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let wrong = || format!("`{text}` is no span of time; write 90, 500ms, 30s, 15m, 2h or 7d");
-    let number: f64 = digits.trim().parse().map_err(|_| wrong())?;
-    let unit = match &text[digits.len()..] {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3_600.0,
-        "d" => 86_400.0,
-        _ => return Err(wrong()),
-    };
-    // A century is more than anybody waits, and fits every clock.
-    let seconds = number * unit;
-    if !(seconds > 0.0 && seconds <= 3.2e9) {
-        return Err(wrong());
-    }
-    Ok(Duration::from_secs_f64(seconds))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -537,17 +517,5 @@ mod tests {
         let mut mute = Vec::new();
         walk(&Cli::command(), "", &mut mute);
         assert!(mute.is_empty(), "no example in the help of: {mute:?}");
-    }
-
-    #[test]
-    fn spans_of_time() {
-        let read = |text: &str| duration(text).map(|d| d.as_millis());
-        assert_eq!(read("90"), Ok(90_000));
-        assert_eq!(read("500ms"), Ok(500));
-        assert_eq!(read("1.5h"), Ok(5_400_000));
-        assert_eq!(read("7d"), Ok(604_800_000));
-        for bad in ["", "h", "-1s", "0", "1w", "1e99d", "NaN"] {
-            assert!(read(bad).is_err(), "{bad}");
-        }
     }
 }

@@ -100,7 +100,7 @@ pub struct TokenArgs {
     #[command(flatten)]
     pub authority: AuthorityArgs,
     /// How long it can be used, such as 30m, 1h or 2d; at most 7d
-    #[arg(long, default_value = "1h", value_parser = span, value_name = "TIME")]
+    #[arg(long, default_value = "1h", value_parser = sheaf_job::file::parse_duration, value_name = "TIME")]
     pub ttl: Duration,
     /// What whoever uses it becomes
     #[arg(long, default_value = "worker")]
@@ -116,20 +116,6 @@ pub struct ShowArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: Format,
-}
-
-/// A span of time: `90s`, `30m`, `1h`, `2d`.
-fn span(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is no time; write it as 90s, 30m, 1h or 2d");
-    let unit = match text.chars().last().ok_or_else(wrong)? {
-        's' => 1,
-        'm' => 60,
-        'h' => 3600,
-        'd' => 86_400,
-        _ => return Err(wrong()),
-    };
-    let count: u64 = text[..text.len() - 1].parse().map_err(|_| wrong())?;
-    count.checked_mul(unit).map(Duration::from_secs).ok_or_else(wrong)
 }
 
 /// Runs a command of `sheaf pki`.
@@ -270,19 +256,4 @@ fn open(args: &AuthorityArgs) -> Result<Authority, Failure> {
 
 fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 86_400)
-}
-
-#[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "tests")]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_read_with_their_unit() {
-        assert_eq!(span("90s").unwrap(), Duration::from_secs(90));
-        assert_eq!(span("2d").unwrap(), Duration::from_secs(172_800));
-        for bad in ["", "h", "1", "1.5h", "-1h", "1w", "99999999999999999999d", "1é"] {
-            assert!(span(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -21,6 +21,7 @@ use std::path::PathBuf;
 
 use crate::{Job, JobError};
 
+pub use length::parse_duration;
 pub use params::given_param;
 pub use render::render;
 pub use schema::schema;

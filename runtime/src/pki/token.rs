@@ -130,8 +130,11 @@ impl Authority {
                 "join tokens are for workers; for a {role} run `sheaf pki issue --role {role}`"
             )));
         }
-        if ttl.is_zero() || ttl > MAX_TTL {
-            return Err(PkiError::Order(format!("a join token is good for up to {} days", MAX_TTL.as_secs() / 86_400)));
+        if ttl.as_secs() == 0 || ttl > MAX_TTL {
+            return Err(PkiError::Order(format!(
+                "a join token is good for up to {} days, and at least one second",
+                MAX_TTL.as_secs() / 86_400
+            )));
         }
         self.token_from(role, unix_now(), ttl)
     }

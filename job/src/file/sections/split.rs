@@ -139,6 +139,7 @@ fn since(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<Opti
     let since = match reader.scalar(node, &at)? {
         Core::Float(share) if share > 0.0 && share < 1.0 => Some(Since::Share(share)),
         Core::Text(text) => {
+            note_minutes(reader, node, &at, &text);
             let ago = Length::read(&text).map(|length| Since::Ago(length.seconds));
             ago.or_else(|| params::instant(&text).map(Since::From))
         }
@@ -151,12 +152,22 @@ fn since(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<Opti
     since.map(Some)
 }
 
+/// Adds a note if a duration in minutes may have been meant as months.
+pub(super) fn note_minutes(reader: &mut Reader<'_>, node: &Node, at: &str, text: &str) {
+    if let Some(note) = Length::month_note(text) {
+        let place = reader.place(at, node);
+        reader.note(place, at, note);
+    }
+}
+
 fn time(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option<Split> {
     let (test, validation) = (since(reader, fields, "test")?, since(reader, fields, "validation")?);
     let gap = match fields.get("gap") {
         None => 0,
         Some(node) => {
-            let length = Length::read(&reader.name(node, "split.gap")?);
+            let text = reader.name(node, "split.gap")?;
+            note_minutes(reader, node, "split.gap", &text);
+            let length = Length::read(&text);
             if length.is_none() {
                 reader.expected(node, "split.gap", "a stretch of time").help("write `30d`, `12h` or `2w`");
             }
