@@ -131,12 +131,7 @@ fn patterns(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Value> {
             return None;
         }
     }
-    if columns.iter().all(|c| c.starts_with('-')) {
-        let place = reader.place(at, node);
-        let hint = format!("write [\"*\", {}]", columns.iter().map(|c| format!("\"{c}\"")).collect::<Vec<_>>().join(", "));
-        reader.error(place, at, format!("`{at}` only has exclusions")).help(hint);
-        return None;
-    }
+    // Whether `-name` is an exclusion or the name of a column is decided when the columns are known.
     Some(columns.into())
 }
 
