@@ -30,7 +30,8 @@ impl<M: Default + Clone, const N: usize> Named<M, N> {
     }
 
     fn labelled(&self, values: [&str; N]) -> Vec<(&'static str, String)> {
-        self.labels.into_iter().zip(values.map(|value| value.replace(['"', '\\', '\n'], "_"))).collect()
+        // The encoder escapes quotes, backslashes and line breaks.
+        self.labels.into_iter().zip(values.map(str::to_owned)).collect()
     }
 }
 
@@ -99,5 +100,25 @@ impl Figures {
         }
         self.broken.of([model]).set(seen.standing.len() as i64);
         self.at.of([model]).set(chrono::DateTime::parse_from_rfc3339(&seen.at).map_or(0, |at| at.timestamp()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    /// The expected lines follow the escaping rules of the OpenMetrics specification.
+    #[test]
+    fn label_values_are_escaped_and_stay_distinct() {
+        let mut exposition = Exposition::new("test");
+        let sizes: Named<Level, 1> = exposition.named("size", "A test metric", ["slice"]);
+        for (value, label) in (1..).zip(["12\"", "12_", "12\\", "12\n"]) {
+            sizes.of([label]).set(value);
+        }
+        let text = exposition.text().unwrap();
+        for sample in [r#"{slice="12\""} 1"#, r#"{slice="12_"} 2"#, r#"{slice="12\\"} 3"#, r#"{slice="12\n"} 4"#] {
+            assert!(text.lines().any(|line| line.strip_prefix("sheaf_size") == Some(sample)), "{sample}\n{text}");
+        }
     }
 }
