@@ -84,6 +84,23 @@ impl Feed {
         }
     }
 
+    /// Ends the feed of a job that ended under an earlier leader. Its last log line gets the time at which it did.
+    pub fn restore_end(&self, ended: v1::JobEnded, time_ms: u64) {
+        let mut state = self.lock();
+        if state.ended {
+            return;
+        }
+        let event = Event::Ended(ended);
+        if let Some(line) = derived(&event, None) {
+            state.line(v1::LogLine { time_ms, ..line }, true);
+        }
+        state.ended = true;
+        state.keep(event);
+        let newest = state.newest;
+        drop(state);
+        self.changes.send_replace(newest);
+    }
+
     /// Events and log lines behind `cursor` (0: all), in order, and the cursor behind them.
     pub fn since(&self, cursor: u64) -> (Vec<v1::WatchJobResponse>, u64) {
         let state = self.lock();

@@ -91,8 +91,10 @@ impl JobService for Jobs {
         let (job, record) = find::find(&self.context, &request.into_inner().job).await?;
         let feed = self.context.feeds.of(&job);
         if record.has_ended() && feed.is_empty() {
-            // It ended under an earlier leader, whose feed is gone; the log still knows how.
-            feed.send(Watch::Ended(self.ended(&record).await?));
+            // It ended under an earlier leader, whose feed is gone; the log still knows how. The feed stays empty, so that
+            // a later request for the job's log lines still loads them from the store.
+            let end = v1::WatchJobResponse { event: Some(Watch::Ended(self.ended(&record).await?)) };
+            return Ok(Response::new(Box::pin(tokio_stream::once(Ok::<_, Status>(end)))));
         }
         let (events, stream) = mpsc::channel(64);
         tokio::spawn(forward_events(feed, events, self.context.closing.clone()));
@@ -108,9 +110,10 @@ impl JobService for Jobs {
             let mut lines = joblog::load(&self.context, &job).await.map_err(internal)?;
             // The end is told below, whether or not it was stored in time.
             let end = format!("job {}", state_name(&record.state));
-            lines.pop_if(|line| line.text.starts_with(&end));
+            let stored_ms = lines.pop_if(|line| line.text.starts_with(&end)).map(|line| line.time_ms);
+            let ended = self.ended(&record).await?;
             feed.restore(lines);
-            feed.send(Watch::Ended(self.ended(&record).await?));
+            feed.restore_end(ended, stored_ms.or(record.ended.map(|at| at.0)).unwrap_or_default());
         }
         let (lines, stream) = mpsc::channel(64);
         let follow = request.follow.then(|| self.context.closing.clone());
