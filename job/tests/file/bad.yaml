@@ -1022,13 +1022,6 @@ error: `*_a` selects no columns
    |             ^^^^^
    = help: use a name, "*", "prefix_*" or "-name"; a star stands at the end only
 
-error: `features[15].drop` only has exclusions
-  --> job.yaml:20:12
-   |
-20 |   - {drop: [-a]}
-   |            ^
-   = help: write ["*", "-a"]
-
 error: two columns would be named `c`
   --> job.yaml:21:24
    |
@@ -1393,7 +1386,7 @@ error: `split` without `train`
   |
 4 | split: {by: random, test: 0.2}
   | ^^^^^
-  = help: add `train`, or remove the section
+  = help: add `train` or `write: {features: FOLDER}`, or remove the section
 
 error: `evaluate` without `train`
  --> job.yaml:5:1
