@@ -1,14 +1,10 @@
 //! What is said of a column's new rows beside those of training: a figure is a line of [`FIGURES`].
 
+use super::bins::bin_counts;
 use super::{Cells, Grid, Reference};
 use crate::distributions::kolmogorov_above;
 use crate::math::{exp, ln};
 
-/// Bins of equal share in training, for numbers.
-const BINS: u64 = 10;
-/// Values up to which each has a bin of its own: numbers, and texts.
-const FEW_NUMBERS: usize = 20;
-const FEW_TEXTS: usize = 50;
 /// The share that an empty bin is taken to have in the PSI.
 const EMPTY: f64 = 1e-4;
 
@@ -73,36 +69,10 @@ impl Pair<'_> {
         self.then.spread.cells.rows.iter().zip(&self.now.rows).map(|(then, now)| [*then, *now])
     }
 
-    /// Rows of each bin that has some. Few values are a bin each. Many numbers are cut above each decile of training, and a
-    /// number that fills a tenth stands alone; of many texts those below 1 % share a bin.
-    fn bins(&self) -> Vec<[u64; 2]> {
-        let (spread, total) = (&self.then.spread, self.then.spread.cells.total());
-        let is_whole = spread.grid.beside(&spread.cells) == 0;
-        let (mut bins, mut open, mut below) = (Vec::new(), [0, 0], 0);
-        for (at, [then, now]) in self.cells().enumerate() {
-            let is_alone = match &spread.grid {
-                Grid::Edges(edges) => (is_whole && edges.len() <= FEW_NUMBERS) || (at % 2 == 1 && then * BINS >= total),
-                Grid::Texts(texts) => at < texts.len() && ((is_whole && texts.len() <= FEW_TEXTS) || then * 100 >= total),
-            };
-            match is_alone {
-                true => bins.push([then, now]),
-                false => open = [open[0] + then, open[1] + now],
-            }
-            let passes_decile = (below + then) * BINS / total > below * BINS / total;
-            below += then;
-            if self.edges().is_some() && (is_alone || (passes_decile && below < total)) {
-                bins.push(std::mem::take(&mut open));
-            }
-        }
-        bins.push(open);
-        bins.retain(|bin| *bin != [0, 0]);
-        bins
-    }
-
     /// A sum over the shares of the bins.
     fn over_bins(&self, term: impl Fn(f64, f64) -> f64) -> Option<f64> {
         let [n, m] = self.totals()?;
-        Some(self.bins().iter().fold(0.0, |sum, [then, now]| sum + term(*then as f64 / n, *now as f64 / m)))
+        Some(bin_counts(self.then, self.now).iter().fold(0.0, |sum, [then, now]| sum + term(*then as f64 / n, *now as f64 / m)))
     }
 
     /// Population stability index: Σ (q − p) ln(q / p).
@@ -163,7 +133,7 @@ impl Pair<'_> {
     /// The bin that differs most, and Kolmogorov's test, joined by Bonferroni's bound. Without any value the nulls decide.
     fn chance_of_values(&self) -> f64 {
         let Some([n, m]) = self.totals() else { return self.chance_of_nulls() };
-        let bins = self.bins();
+        let bins = bin_counts(self.then, self.now);
         let of_bins = bins.iter().fold(1.0, |least: f64, bin| least.min(chance(*bin, [n, m]))) * bins.len() as f64;
         self.ks().map_or(of_bins, |ks| 2.0 * of_bins.min(kolmogorov_above(ks * (n * m / (n + m)).sqrt()))).min(1.0)
     }

@@ -1,6 +1,7 @@
 //! Whether new rows look like those that a model was trained on. Training leaves a [`Spread`] of each column; new rows are
 //! counted into the same cells while they are scored, and every figure follows from the two counts.
 
+mod bins;
 mod figures;
 mod spread;
 
