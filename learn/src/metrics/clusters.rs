@@ -1,6 +1,8 @@
 //! Metrics of clusters. The silhouette is that of squared distances, which needs no pair of rows: the mean squared distance of a row to those of a
 //! cluster is that to their mean, and their variance (Spark's `ClusteringEvaluator` measures the same). The first step finds means and
 //! variances of each segment, the second one compares.
+//!
+//! Row weights count in both means: that of the distances from a row to the other rows, and that of the silhouettes.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +31,9 @@ pub(super) struct Rows {
     rows: u64,
     /// Σ weight · squared distance.
     sse: f64,
-    counts: Vec<u64>,
-    /// Σ (point − centre), cluster after cluster, and Σ squared distance.
+    /// The total weight of each cluster.
+    weights: Vec<f64>,
+    /// Σ weight · (point − centre), cluster after cluster, and Σ weight · squared distance.
     sums: Vec<f64>,
     squares: Vec<f64>,
     /// Rows with a missing value.
@@ -40,7 +43,7 @@ pub(super) struct Rows {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct State {
     rows: PerSegment<Rows>,
-    /// Σ silhouette.
+    /// Σ weight · silhouette.
     silhouettes: Option<[f64; 3]>,
 }
 
@@ -49,7 +52,7 @@ pub(super) struct State {
 pub(super) struct Means {
     means: Vec<f64>,
     variances: Vec<f64>,
-    counts: Vec<u64>,
+    weights: Vec<f64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,7 +67,7 @@ impl Merge for Rows {
         self.rows += right.rows;
         self.sse += right.sse;
         self.missing += right.missing;
-        self.counts.iter_mut().zip(right.counts).for_each(|(l, r)| *l += r);
+        self.weights.iter_mut().zip(right.weights).for_each(|(l, r)| *l += r);
         self.sums.iter_mut().zip(right.sums).for_each(|(l, r)| *l += r);
         self.squares.iter_mut().zip(right.squares).for_each(|(l, r)| *l += r);
     }
@@ -98,7 +101,7 @@ impl ClusterMetrics {
         let mut out = Rows {
             rows: range.len() as u64,
             sse: 0.0,
-            counts: vec![0; clusters],
+            weights: vec![0.0; clusters],
             sums: vec![0.0; self.centres.len()],
             squares: vec![0.0; clusters],
             missing: 0,
@@ -112,12 +115,13 @@ impl ClusterMetrics {
                     out.missing += 1;
                     continue;
                 }
-                out.sse += square * shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + at + lane]);
-                out.counts[cluster] += 1;
-                out.squares[cluster] += square;
+                let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + at + lane]);
+                out.sse += square * weight;
+                out.weights[cluster] += weight;
+                out.squares[cluster] += square * weight;
                 let own = cluster * width..(cluster + 1) * width;
                 let sums = out.sums[own.clone()].iter_mut().zip(&self.centres[own]).zip(block).zip(&origin);
-                sums.for_each(|(((sum, centre), line), origin)| *sum += line[lane] - (centre - origin));
+                sums.for_each(|(((sum, centre), line), origin)| *sum += weight * (line[lane] - (centre - origin)));
             }
         });
         Ok(out)
@@ -125,9 +129,9 @@ impl ClusterMetrics {
 
     fn means(&self, rows: &Rows) -> Means {
         let (width, mut means) = (self.space.width(), self.centres.clone());
-        let mut variances = Vec::with_capacity(rows.counts.len());
-        for (cluster, count) in rows.counts.iter().enumerate() {
-            let n = (*count).max(1) as f64;
+        let mut variances = Vec::with_capacity(rows.weights.len());
+        for (cluster, weight) in rows.weights.iter().enumerate() {
+            let n = if *weight > 0.0 { *weight } else { 1.0 };
             let (mut moved, own) = (0.0, cluster * width..(cluster + 1) * width);
             for (mean, sum) in means[own.clone()].iter_mut().zip(&rows.sums[own]) {
                 *mean += sum / n;
@@ -135,30 +139,33 @@ impl ClusterMetrics {
             }
             variances.push((rows.squares[cluster] / n - moved).max(0.0));
         }
-        Means { means, variances, counts: rows.counts.clone() }
+        Means { means, variances, weights: rows.weights.clone() }
     }
 
-    /// Σ silhouette of a segment's rows.
+    /// Returns the weighted sum of the silhouettes of a segment's rows.
     fn silhouettes(&self, shard: &EncodedShard, segment: Segment, means: &Means) -> Result<f64, LearnError> {
-        let design = Design::new(&self.schema, shard, shard.range(segment))?;
+        let range = shard.range(segment);
+        let design = Design::new(&self.schema, shard, range.clone())?;
         let (clusters, mut sum) = (self.clusters(), 0.0);
         let both = [&self.centres[..], &means.means].concat();
         let origin = self.space.origin(&self.centres);
-        self.space.each_block(self.level, &design, (&both, &origin), |_, rows, _, squares| {
+        self.space.each_block(self.level, &design, (&both, &origin), |at, rows, _, squares| {
             let (places, least) = nearest(&squares[..clusters]);
             for lane in 0..rows {
                 let own = places[lane] as usize;
-                if !least[lane].is_finite() || means.counts[own] < 2 {
+                let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + at + lane]);
+                // A row that is alone in its cluster has the silhouette 0.
+                if !least[lane].is_finite() || means.weights[own] <= weight {
                     continue;
                 }
                 let distance = |cluster: usize| squares[clusters + cluster][lane] + means.variances[cluster];
-                let n = means.counts[own] as f64;
-                let within = distance(own) * n / (n - 1.0);
-                let others = (0..clusters).filter(|cluster| *cluster != own && means.counts[*cluster] > 0);
+                let n = means.weights[own];
+                let within = distance(own) * n / (n - weight);
+                let others = (0..clusters).filter(|cluster| *cluster != own && means.weights[*cluster] > 0.0);
                 let next = others.map(distance).fold(f64::INFINITY, f64::min);
                 let most = within.max(next);
                 if next.is_finite() && most > 0.0 {
-                    sum += (next - within) / most;
+                    sum += weight * (next - within) / most;
                 }
             }
         });
@@ -235,8 +242,9 @@ impl Algorithm for ClusterMetrics {
             let Some(rows) = rows else { continue };
             let name = segment.name().to_owned();
             output.rows.insert(name.clone(), rows.rows);
-            let several = rows.counts.iter().filter(|count| **count > 0).count() > 1;
-            let silhouette = state.silhouettes.filter(|_| several).map(|sums| sums[segment as usize] / rows.rows as f64);
+            let several = rows.weights.iter().filter(|weight| **weight > 0.0).count() > 1;
+            let weight = rows.weights.iter().fold(0.0, |sum, weight| sum + weight);
+            let silhouette = state.silhouettes.filter(|_| several).map(|sums| sums[segment as usize] / weight);
             for metric in &self.names {
                 let value = if *metric == "sse" { Some(rows.sse) } else { silhouette };
                 output.segments.entry(name.clone()).or_default().insert((*metric).to_owned(), value);
