@@ -1,10 +1,12 @@
 //! From texts to terms: words, those that say nothing left out, and runs of several words. The same terms are counted when a
 //! vocabulary is learnt, when rows are encoded and when they are scored.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use regex::Regex;
 use serde::{Deserialize, Serialize};
+use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use unicode_segmentation::UnicodeSegmentation;
 
 /// Most words of one term.
@@ -24,11 +26,24 @@ pub struct Analysis {
     pub stop_words: Vec<String>,
     /// Least and largest number of words of a term, 1 to [`LONGEST`].
     pub ngrams: (u32, u32),
+    /// Whether texts and stop words are converted to Unicode normalization form C. Models of numeric version 8 and earlier
+    /// lack this field, and keep comparing code points as they are.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub normalize: bool,
 }
 
 impl Default for Analysis {
     fn default() -> Self {
-        Self { lowercase: true, pattern: None, stop_words: Vec::new(), ngrams: (1, 1) }
+        Self { lowercase: true, pattern: None, stop_words: Vec::new(), ngrams: (1, 1), normalize: true }
+    }
+}
+
+/// Returns the text in Unicode normalization form C (NFC), in which an accented letter has one spelling.
+pub fn to_nfc(text: &str) -> Cow<'_, str> {
+    if text.is_ascii() || is_nfc_quick(text.chars()) == IsNormalized::Yes {
+        Cow::Borrowed(text)
+    } else {
+        Cow::Owned(text.nfc().collect())
     }
 }
 
@@ -36,6 +51,7 @@ impl Default for Analysis {
 #[derive(Debug, Clone)]
 pub struct Analyzer {
     lowercase: bool,
+    normalize: bool,
     pattern: Option<Regex>,
     stop_words: HashSet<String>,
     ngrams: (usize, usize),
@@ -52,10 +68,12 @@ impl Analyzer {
         if least == 0 || least > most || most > LONGEST {
             return Err(format!("terms of {least} to {most} words: 1 to {LONGEST} are possible"));
         }
+        let stop_word = |word: &String| if analysis.normalize { to_nfc(word).into_owned() } else { word.clone() };
         Ok(Self {
             lowercase: analysis.lowercase,
+            normalize: analysis.normalize,
             pattern: pattern.map_err(|e| e.to_string())?,
-            stop_words: analysis.stop_words.iter().cloned().collect(),
+            stop_words: analysis.stop_words.iter().map(stop_word).collect(),
             ngrams: (least as usize, most as usize),
         })
     }
@@ -69,6 +87,9 @@ impl Analyzer {
         } else {
             text
         };
+        // Lowercasing can leave a text unnormalized, so it comes first.
+        let normalized = if self.normalize { to_nfc(text) } else { Cow::Borrowed(text) };
+        let text: &str = &normalized;
         let mut words: Vec<&str> = match &self.pattern {
             None if text.is_ascii() => ascii_words(text),
             None => text.unicode_words().collect(),
@@ -137,6 +158,16 @@ mod tests {
         let found = terms(&Analysis::default(), "Don't panic: Größe 3,14 — naïve café, 東京 e-mail!");
         assert_eq!(found, ["don't", "panic", "größe", "3,14", "naïve", "café", "東", "京", "e", "mail"]);
         assert!(terms(&Analysis::default(), " … !").is_empty());
+    }
+
+    #[test]
+    fn only_new_analyses_normalize() {
+        let text = "CAFE\u{301} caf\u{e9}";
+        assert_eq!(terms(&Analysis::default(), text), ["caf\u{e9}", "caf\u{e9}"]);
+        let document = r#"{"lowercase":true,"ngrams":[1,1]}"#;
+        let stored: Analysis = serde_json::from_str(document).unwrap();
+        assert_eq!(terms(&stored, text), ["cafe\u{301}", "caf\u{e9}"]);
+        assert_eq!(serde_json::to_string(&stored).unwrap(), document);
     }
 
     #[test]

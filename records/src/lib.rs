@@ -33,7 +33,7 @@ pub fn now_ns() -> i64 {
 }
 
 /// Rises, with a changelog entry, whenever the same job may give other bits.
-pub const NUMERIC_VERSION: u32 = 8;
+pub const NUMERIC_VERSION: u32 = 9;
 
 /// What gives other bits from each numeric version on.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
@@ -48,6 +48,8 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
      partitions that a query excludes have no say in the types of columns",
     "searches compare penalties over many rows to seven digits, and stop trees that cannot win; some queries gave wrong rows before",
     "searches of penalties over many rows begin on a part of them",
+    "text is normalized to NFC; `target_encode` and `woe` keep groups in one fold; folds of few groups are balanced; `power` \
+     keeps its precision far from zero; `history`, some queries and some imported models gave wrong results before",
 ];
 
 /// Version of the format of models; those of version 1 are read too.

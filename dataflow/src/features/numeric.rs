@@ -62,7 +62,7 @@ pub(crate) fn unit(norm: Norm, inputs: &[(ArrayRef, Type)], rows: usize) -> Vec<
 
 /// Numbers bent by a power; those that it does not take become missing.
 pub(crate) fn power(power: &Power, (array, ty): &(ArrayRef, Type)) -> Values {
-    floats(numbers(array, *ty).into_iter().map(|x| power.family.apply(x, power.lambda)).collect())
+    floats(numbers(array, *ty).into_iter().map(|x| power.family.apply_relative(x, power.lambda, power.origin)).collect())
 }
 
 /// Shares of normal values beyond these are as good as 0 and 1, as in scikit-learn.

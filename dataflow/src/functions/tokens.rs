@@ -1,7 +1,8 @@
 //! Texts as lists of words: `tokenize`, `ngrams` and `remove_stop_words`, as feature steps take them apart.
 
-use std::collections::HashMap;
+use std::borrow::Cow;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, StringArray, StringBuilder};
@@ -9,7 +10,7 @@ use arrow::datatypes::{DataType, Field, Int64Type};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility};
 use sheaf_job::features::words::language;
-use sheaf_learn::text::{Analysis, Analyzer, LONGEST};
+use sheaf_learn::text::{Analysis, Analyzer, LONGEST, to_nfc};
 
 use crate::rowwise::cast_strict;
 
@@ -143,13 +144,15 @@ fn ngrams(args: &[ArrayRef]) -> Result<ArrayRef> {
 fn remove_stop_words(args: &[ArrayRef]) -> Result<ArrayRef> {
     let languages = cast_strict(&args[1], &DataType::Utf8)?;
     let languages = languages.as_string::<i32>();
+    let mut normalized = HashMap::<&str, HashSet<Cow<'static, str>>>::new();
     lists(
         &args[0],
         |row| languages.is_valid(row),
         |row, words, out| {
             let name = languages.value(row);
             let Some(stop) = language(name) else { return exec_err!("there is no list of stop words for `{name}`") };
-            let kept = words.iter().flatten().filter(|word| !stop.contains(&word.to_lowercase().as_str()));
+            let stop = normalized.entry(name).or_insert_with(|| stop.iter().copied().map(to_nfc).collect());
+            let kept = words.iter().flatten().filter(|word| !stop.contains(&*to_nfc(&word.to_lowercase())));
             kept.for_each(|word| out.values().append_value(word));
             Ok(())
         },

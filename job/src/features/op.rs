@@ -291,6 +291,9 @@ pub struct Power {
     pub family: Family,
     /// Its exponent.
     pub lambda: f64,
+    /// The value relative to which the result is measured, so that it keeps its precision; see [`Family::apply_relative`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<f64>,
 }
 
 /// Where a number stands among those of the training rows.

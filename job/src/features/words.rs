@@ -136,7 +136,7 @@ pub(super) fn analysis(
     }
     stop_words.sort_unstable();
     stop_words.dedup();
-    let analysis = Analysis { lowercase, pattern, stop_words, ngrams };
+    let analysis = Analysis { lowercase, pattern, stop_words, ngrams, normalize: true };
     if let Err(message) = Analyzer::new(&analysis) {
         let lengths = ngrams.0 == 0 || ngrams.0 > ngrams.1 || ngrams.1 > LONGEST;
         planner.error(if lengths { "ngrams" } else { "pattern" }, message, "`sheaf steps` shows what there is");

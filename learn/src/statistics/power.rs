@@ -1,13 +1,17 @@
 //! `power`: the exponent that makes each numeric column most like a normal one, by maximum likelihood, with mean and variance of
 //! what it gives. Each step tries several exponents over all columns at once and narrows the range around the best.
 //!
+//! Far from zero, a transformation is a tiny change on top of a large constant: with λ = −5, every year becomes 0.2. The
+//! search therefore measures values relative to an origin, the training value nearest to zero. That is an increasing
+//! affine function of the transformation, so it has the same best exponent and the same standardized values.
+//!
 //! Sources: Box and Cox (1964); Yeo and Johnson (2000).
 
 use serde::{Deserialize, Serialize};
 
 use super::{PerColumn, SegmentChoice, names, numbers, params};
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
-use crate::math::{exp, ln, log1p};
+use crate::math::{exp, expm1, ln, log1p};
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::EncodedShard;
 
@@ -17,6 +21,8 @@ const TRIED: usize = 9;
 const WIDEST: (f64, f64) = (-5.0, 5.0);
 /// Width at which the range is narrow enough.
 const NARROW: f64 = 1e-7;
+/// Values whose standard deviation is below this share of their size count as nearly constant.
+const LEAST_SPREAD: f64 = 1e-7;
 
 /// A family of transformations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,12 +45,43 @@ impl Family {
         }
     }
 
-    /// Logarithm of the slope at `x`, for an exponent of 2: it is (λ − 1) times this.
-    fn log_slope(self, x: f64) -> f64 {
+    /// Returns `(apply(x) − apply(origin)) / scale_at(origin)` without cancellation, or `apply(x)` if there is no origin.
+    pub fn apply_relative(self, x: f64, lambda: f64, origin: Option<f64>) -> f64 {
+        let Some(origin) = origin else { return self.apply(x, lambda) };
+        let is_same_branch = if origin > 0.0 { x > 0.0 } else { x < 0.0 };
+        if !is_same_branch {
+            return (self.apply(x, lambda) - self.apply(origin, lambda)) / self.scale_at(origin, lambda);
+        }
+        let (log_ratio, exponent) = (self.log_ratio(x, origin), branch_exponent(origin, lambda));
+        origin.signum() * if exponent == 0.0 { log_ratio } else { expm1(exponent * log_ratio) / exponent }
+    }
+
+    /// Returns the factor between differences of transformed values and differences of values relative to `origin`.
+    fn scale_at(self, origin: f64, lambda: f64) -> f64 {
+        exp(branch_exponent(origin, lambda) * ln(self.base(origin)))
+    }
+
+    /// Returns the number that is raised to a power.
+    fn base(self, x: f64) -> f64 {
         match self {
-            Family::BoxCox => ln(x),
-            Family::YeoJohnson if x >= 0.0 => log1p(x),
-            Family::YeoJohnson => -log1p(-x),
+            Family::BoxCox => x,
+            Family::YeoJohnson => 1.0 + x.abs(),
+        }
+    }
+
+    /// Returns `ln(base(x) / base(origin))` for two numbers of the same sign.
+    fn log_ratio(self, x: f64, origin: f64) -> f64 {
+        let change = (x.abs() - origin.abs()) / self.base(origin);
+        if change.abs() < 0.5 { log1p(change) } else { ln(self.base(x)) - ln(self.base(origin)) }
+    }
+
+    /// Logarithm of the slope at `x`, for an exponent of 2: it is (λ − 1) times this.
+    fn log_slope(self, x: f64, origin: Option<f64>) -> f64 {
+        match (self, origin) {
+            (_, Some(origin)) => origin.signum() * self.log_ratio(x, origin),
+            (Family::BoxCox, None) => ln(x),
+            (Family::YeoJohnson, None) if x >= 0.0 => log1p(x),
+            (Family::YeoJohnson, None) => -log1p(-x),
         }
     }
 
@@ -52,6 +89,11 @@ impl Family {
     fn takes(self, x: f64) -> bool {
         x.is_finite() && (self == Family::YeoJohnson || x > 0.0)
     }
+}
+
+/// Returns the exponent for numbers with the sign of `x`: Yeo-Johnson mirrors it for negative ones.
+fn branch_exponent(x: f64, lambda: f64) -> f64 {
+    if x < 0.0 { 2.0 - lambda } else { lambda }
 }
 
 /// (e^(λ·l) − 1) / λ, and its limit l for λ = 0.
@@ -79,10 +121,22 @@ pub struct ColumnPower {
     pub odd: u64,
     /// The exponent.
     pub lambda: f64,
-    /// Mean of the transformed values.
+    /// The origin for [`Family::apply_relative`]. It is absent if the values include zero or have both signs.
+    pub origin: Option<f64>,
+    /// Mean of the transformed values, relative to the origin.
     pub mean: f64,
     /// Their variance.
     pub variance: f64,
+}
+
+impl ColumnPower {
+    /// Returns whether the plain transformation would round away most digits of the differences between the values.
+    pub fn loses_precision(&self, family: Family) -> bool {
+        self.origin.filter(|_| self.variance > 0.0).is_some_and(|origin| {
+            let scale = family.scale_at(origin, self.lambda);
+            scale < 1.0 && scale * self.variance.sqrt() < LEAST_SPREAD * family.apply(origin, self.lambda).abs()
+        })
+    }
 }
 
 /// Count, mean and squared deviations.
@@ -98,6 +152,8 @@ struct Part {
     values: u64,
     odd: u64,
     log_slopes: f64,
+    /// The smallest and the largest value that can be transformed; infinite if there is none.
+    range: [f64; 2],
     tried: Vec<Tally>,
 }
 
@@ -115,6 +171,7 @@ impl Merge for Part {
         self.values += right.values;
         self.odd += right.odd;
         self.log_slopes += right.log_slopes;
+        self.range = [self.range[0].min(right.range[0]), self.range[1].max(right.range[1])];
     }
 }
 
@@ -122,6 +179,7 @@ impl Merge for Part {
 struct Search {
     low: f64,
     high: f64,
+    origin: Option<f64>,
     found: Option<Found>,
 }
 
@@ -138,6 +196,16 @@ impl Search {
     fn tried(&self) -> Vec<f64> {
         let step = (self.high - self.low) / (TRIED + 1) as f64;
         (1..=TRIED).map(|i| self.low + step * i as f64).collect()
+    }
+
+    /// Sets the origin if all values lie on one side of zero and it is not set yet. Returns whether it did.
+    fn choose_origin(&mut self, part: &Part) -> bool {
+        let [least, greatest] = part.range;
+        if self.origin.is_some() || part.values == 0 || (least <= 0.0 && greatest >= 0.0) {
+            return false;
+        }
+        self.origin = Some(if least > 0.0 { least } else { greatest });
+        true
     }
 
     /// Narrows the range around the exponent of the greatest likelihood.
@@ -165,18 +233,21 @@ struct Params {
     family: Family,
 }
 
+/// The origin of a column, and the exponents that one step tries for it.
+type Candidates = (Option<f64>, Vec<f64>);
+
 struct Power {
     family: Family,
     names: Vec<String>,
 }
 
 impl Power {
-    fn part(&self, values: &[f64], tried: &[f64]) -> Part {
+    fn part(&self, values: &[f64], (origin, tried): &Candidates) -> Part {
         let usable: Vec<f64> = values.iter().copied().filter(|x| self.family.takes(*x)).collect();
         let missing = values.iter().filter(|x| x.is_nan()).count();
         let n = usable.len() as f64;
         let tally = |lambda: &f64| {
-            let transformed: Vec<f64> = usable.iter().map(|x| self.family.apply(*x, *lambda)).collect();
+            let transformed: Vec<f64> = usable.iter().map(|x| self.family.apply_relative(*x, *lambda, *origin)).collect();
             let mean = if n > 0.0 { transformed.iter().sum::<f64>() / n } else { 0.0 };
             let (mut left, mut squares) = (0.0, 0.0);
             for y in &transformed {
@@ -188,7 +259,8 @@ impl Power {
         Part {
             values: usable.len() as u64,
             odd: (values.len() - missing - usable.len()) as u64,
-            log_slopes: usable.iter().map(|x| self.family.log_slope(*x)).sum(),
+            log_slopes: usable.iter().map(|x| self.family.log_slope(*x, *origin)).sum(),
+            range: usable.iter().fold([f64::INFINITY, f64::NEG_INFINITY], |[low, high], x| [low.min(*x), high.max(*x)]),
             tried: tried.iter().map(tally).collect(),
         }
     }
@@ -196,7 +268,7 @@ impl Power {
 
 impl Algorithm for Power {
     type State = Vec<Search>;
-    type Message = Vec<Vec<f64>>;
+    type Message = Vec<Candidates>;
     type Chapter = ();
     type Local = ();
     type Partial = PerColumn<Part>;
@@ -204,17 +276,17 @@ impl Algorithm for Power {
 
     fn start(&self) -> Result<Vec<Search>, LearnError> {
         let (low, high) = WIDEST;
-        Ok(vec![Search { low, high, found: None }; self.names.len()])
+        Ok(vec![Search { low, high, origin: None, found: None }; self.names.len()])
     }
 
-    fn message(&self, state: &Vec<Search>) -> Vec<Vec<f64>> {
-        state.iter().map(Search::tried).collect()
+    fn message(&self, state: &Vec<Search>) -> Vec<Candidates> {
+        state.iter().map(|search| (search.origin, search.tried())).collect()
     }
 
-    fn partial(&self, message: &Vec<Vec<f64>>, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<Part>> {
+    fn partial(&self, message: &Vec<Candidates>, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<Part>> {
         let rows = SegmentChoice::Train.range(shard);
         let columns = shard.columns.iter().zip(message);
-        let part = |(column, tried): (_, &Vec<f64>)| numbers(column, rows.clone()).map(|values| self.part(&values, tried));
+        let part = |(column, tried): (_, &Candidates)| numbers(column, rows.clone()).map(|values| self.part(&values, tried));
         (!rows.is_empty()).then(|| columns.map(part).collect())
     }
 
@@ -226,6 +298,11 @@ impl Algorithm for Power {
         let mut narrow = true;
         for (search, part) in state.iter_mut().zip(&total) {
             let Some(part) = part else { continue };
+            // The first step is repeated relative to the origin that it found.
+            if search.choose_origin(part) {
+                narrow = false;
+                continue;
+            }
             search.narrow(part);
             // Without two different values, or with odd ones, there is nothing to look for.
             let idle = part.values < 2 || part.odd > 0 || part.tried.iter().all(|tally| tally.deviation <= 0.0);
@@ -238,7 +315,15 @@ impl Algorithm for Power {
         let finite = |x: f64| if x.is_finite() { x } else { 0.0 };
         let column = |(name, search): (&String, Search)| {
             let Found { values, odd, lambda, mean, variance } = search.found?;
-            Some(ColumnPower { name: name.clone(), values, odd, lambda, mean: finite(mean), variance: finite(variance) })
+            Some(ColumnPower {
+                name: name.clone(),
+                values,
+                odd,
+                lambda,
+                origin: search.origin,
+                mean: finite(mean),
+                variance: finite(variance),
+            })
         };
         Ok(PowerOutput { columns: self.names.iter().zip(state).filter_map(column).collect() })
     }
@@ -267,5 +352,18 @@ mod tests {
         }
         assert!((Family::BoxCox.apply(3.0, -1.5) - 0.5383666068467498).abs() < 1e-14);
         assert!((bent(0.7, 1.000_1e-5) - bent(0.7, 1.5e-5)).abs() < 2e-6);
+    }
+
+    #[test]
+    fn relative_values_are_an_affine_function_of_plain_ones() {
+        for (family, origin) in [(Family::BoxCox, 0.3), (Family::YeoJohnson, 2.0), (Family::YeoJohnson, -1.5)] {
+            for lambda in [-1.5, 0.0, 0.7, 2.0] {
+                for x in [-4.0, -1.6, 0.0, 0.25, 2.1, 9.0].into_iter().filter(|x| family.takes(*x)) {
+                    let relative = family.apply_relative(x, lambda, Some(origin));
+                    let plain = family.apply(origin, lambda) + relative * family.scale_at(origin, lambda);
+                    assert!((plain - family.apply(x, lambda)).abs() < 1e-12, "{family:?} {origin} {lambda} {x}");
+                }
+            }
+        }
     }
 }

@@ -47,14 +47,27 @@ impl Arguments for PowerStep {
             planner.replace(name, Kind::Plain(Type::Float64));
         }
         let ops = |name: &String| {
-            let power = Op::Power(Power { column: name.clone(), family: method, lambda: 1.0 });
+            let power = Op::Power(Power { column: name.clone(), family: method, lambda: 1.0, origin: None });
             let scaled = standardize.then(|| Op::Affine(Affine { column: name.clone(), shift: 0.0, scale: 1.0 }));
             std::iter::once(power).chain(scaled)
         };
         let ops = names.iter().flat_map(ops).collect();
-        vec![Planned::learn("power", Statistic::Power(method), names, ops, |op, facts| {
+        vec![Planned::learn("power", Statistic::Power(method), names, ops, move |op, facts| {
             match op {
-                Op::Power(power) => power.lambda = facts.power(&power.column)?.lambda,
+                Op::Power(power) => {
+                    let found = facts.power(&power.column)?;
+                    // Standardizing cancels the origin. Otherwise it shows in the values, so it is used only if needed.
+                    let needs_origin = !standardize && found.loses_precision(method);
+                    (power.lambda, power.origin) = (found.lambda, found.origin.filter(|_| standardize || needs_origin));
+                    if let Some(origin) = power.origin.filter(|_| needs_origin) {
+                        let warning = format!(
+                            "would be nearly constant after the power transformation with exponent {:.2}, so the result is \
+                             shifted and rescaled to be 0 at {origin}; set `standardize: true` to get mean 0 and variance 1",
+                            power.lambda
+                        );
+                        facts.warn(&power.column, &warning);
+                    }
+                }
                 Op::Affine(affine) => {
                     let found = facts.power(&affine.column)?;
                     affine.shift = found.mean;
