@@ -5,10 +5,12 @@ pub mod baseline;
 mod evaluation;
 mod existing;
 pub mod monitor;
+mod outputs;
 mod search;
 mod sections;
 mod warm;
 
+use arrow_schema::SchemaRef;
 use serde::Serialize;
 use sheaf_dataflow::checks;
 use sheaf_dataflow::error::DataError;
@@ -96,6 +98,12 @@ pub struct Plan {
     /// The data of the job as it was written, where a query computes its rows.
     #[serde(skip)]
     pub planned: Option<Planned>,
+    /// The schema of the prepared rows.
+    #[serde(skip)]
+    pub prepared_schema: SchemaRef,
+    /// The schema of the rows that the `predict` section scores.
+    #[serde(skip)]
+    pub scored_schema: Option<SchemaRef>,
 }
 
 /// Checks an order; the errors name their places in the job file. A model that was resolved before stays the one.
@@ -121,11 +129,13 @@ pub async fn plan_job(sources: &Sources<'_>, job: &Job, now_ns: i64) -> Result<P
 }
 
 async fn plan_known(sources: &Sources<'_>, job: &Job, known: Known, now_ns: i64) -> Result<Plan, Fault> {
-    match (&job.model, job.warm_start()) {
+    let plan = match (&job.model, job.warm_start()) {
         (Some(reference), _) => existing::plan_with(sources, job, reference, known.existing, now_ns).await,
         (None, Some(reference)) => warm::plan_with(sources, job, reference, known.earlier, now_ns).await,
         (None, None) => plan_training(sources, job, now_ns).await,
-    }
+    }?;
+    outputs::check(sources, job, &plan, now_ns).await?;
+    Ok(plan)
 }
 
 async fn plan_training(sources: &Sources<'_>, job: &Job, now_ns: i64) -> Result<Plan, Fault> {
@@ -254,6 +264,8 @@ fn describe(job: &Job, planned: &Planned, columns: Vec<ColumnUse>, scored: Optio
         warnings,
         existing: None,
         earlier: None,
+        prepared_schema: planned.schema.clone(),
+        scored_schema: scored.as_ref().map(|scored| scored.schema.clone()),
         scored: scored.map(|scored| scored.dataset.fingerprint()),
         planned: None,
     }
@@ -378,12 +390,12 @@ async fn predict(context: &Context, order: &Predict, now_ns: i64) -> Result<Chec
     let planned = plan(&order.job, &context.stores, now_ns).await?;
     let session = context.stores.session(now_ns);
     let watcher = Watcher::of_order(&context.registry, order, &artifact).await?;
-    sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema)
-        .compile(planned.schema.clone(), &session)
-        .map_err(Fault::from)?;
+    let rows = sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema);
+    let columns = rows.compile(planned.schema.clone(), &session).map_err(Fault::from)?.schema();
     // Whether the folder may be written is known before anything runs.
     let target = order.target(String::new());
     target.check(&context.stores).await?;
+    target.check_columns(&context.stores, columns, true).await?;
     let dataset = &planned.dataset;
     let (units, shards) = (u64::from(dataset.units()), u64::from(planned.shards()));
     // Scoring keeps nothing.

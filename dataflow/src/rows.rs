@@ -4,8 +4,10 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
+use sheaf_job::JobError;
 use sheaf_learn::drift::Tally;
 
+use crate::delta::DeltaLayout;
 use crate::features::FitError;
 use crate::matrix::{CompiledMatrix, Matrix};
 use crate::microseconds;
@@ -24,6 +26,13 @@ pub enum Rows {
     Scores(Box<Scorer>),
     /// One of these with its times in [`microseconds`].
     InMicroseconds(Box<Rows>),
+    /// One of these, converted for the data files of a Delta table.
+    Delta {
+        /// The rows before the conversion.
+        rows: Box<Rows>,
+        /// The table's layout.
+        layout: Box<DeltaLayout>,
+    },
 }
 
 impl Rows {
@@ -33,7 +42,7 @@ impl Rows {
             Rows::Prepared => None,
             Rows::Features(matrix) => Some(matrix.inputs()),
             Rows::Scores(scorer) => Some(scorer.inputs()),
-            Rows::InMicroseconds(rows) => rows.inputs(),
+            Rows::InMicroseconds(rows) | Rows::Delta { rows, .. } => rows.inputs(),
         }
     }
 
@@ -44,6 +53,7 @@ impl Rows {
             Rows::Features(matrix) => CompiledRows::Features(Box::new(matrix.compile(prepared, session)?)),
             Rows::Scores(scorer) => CompiledRows::Scores(Box::new(scorer.compile(prepared, session)?)),
             Rows::InMicroseconds(rows) => CompiledRows::InMicroseconds(Box::new(rows.compile(prepared, session)?)),
+            Rows::Delta { rows, layout } => rows.compile(prepared, session)?.into_delta(DeltaLayout::clone(layout))?,
         })
     }
 }
@@ -58,13 +68,33 @@ pub enum CompiledRows {
     Scores(Box<CompiledScorer>),
     /// One of these with its times in [`microseconds`].
     InMicroseconds(Box<CompiledRows>),
+    /// One of these, converted for the data files of a Delta table.
+    Delta {
+        /// The rows before the conversion.
+        rows: Box<CompiledRows>,
+        /// The table's layout.
+        layout: Box<DeltaLayout>,
+        /// The schema of the data files.
+        schema: SchemaRef,
+    },
+}
+
+/// Reports a value that a Delta table cannot take as an error in the data.
+fn rejected_value(error: JobError) -> FitError {
+    FitError::Data(error.to_string())
 }
 
 impl CompiledRows {
+    /// Returns the same rows, converted for the data files of a Delta table.
+    pub fn into_delta(self, layout: DeltaLayout) -> Result<Self, FitError> {
+        let schema = layout.file_schema(self.schema()).map_err(FitError::Job)?;
+        Ok(CompiledRows::Delta { rows: Box::new(self), layout: Box::new(layout), schema })
+    }
+
     /// Columns that come out.
     pub fn schema(&self) -> SchemaRef {
         match self {
-            CompiledRows::Prepared(schema) => SchemaRef::clone(schema),
+            CompiledRows::Prepared(schema) | CompiledRows::Delta { schema, .. } => SchemaRef::clone(schema),
             CompiledRows::Features(matrix) => matrix.schema(),
             CompiledRows::Scores(scorer) => scorer.schema(),
             CompiledRows::InMicroseconds(rows) => microseconds::schema(&rows.schema()),
@@ -76,7 +106,7 @@ impl CompiledRows {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => usize::MAX,
             CompiledRows::Scores(scorer) => scorer.rows_at_once(),
-            CompiledRows::InMicroseconds(rows) => rows.rows_at_once(),
+            CompiledRows::InMicroseconds(rows) | CompiledRows::Delta { rows, .. } => rows.rows_at_once(),
         }
     }
 
@@ -85,7 +115,7 @@ impl CompiledRows {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => 0,
             CompiledRows::Scores(scorer) => scorer.bytes_at_once(),
-            CompiledRows::InMicroseconds(rows) => rows.bytes_at_once(),
+            CompiledRows::InMicroseconds(rows) | CompiledRows::Delta { rows, .. } => rows.bytes_at_once(),
         }
     }
 
@@ -94,7 +124,7 @@ impl CompiledRows {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => None,
             CompiledRows::Scores(scorer) => scorer.tally(),
-            CompiledRows::InMicroseconds(rows) => rows.tally(),
+            CompiledRows::InMicroseconds(rows) | CompiledRows::Delta { rows, .. } => rows.tally(),
         }
     }
 
@@ -102,6 +132,9 @@ impl CompiledRows {
     pub fn make_counting(&self, shard: &PreparedShard, tally: &mut Option<Tally>) -> Result<RecordBatch, FitError> {
         if let CompiledRows::InMicroseconds(rows) = self {
             return Ok(microseconds::rows(&rows.make_counting(shard, tally)?));
+        }
+        if let CompiledRows::Delta { rows, layout, .. } = self {
+            return layout.convert(&rows.make_counting(shard, tally)?).map_err(rejected_value);
         }
         let made = self.make(shard)?;
         if let (CompiledRows::Scores(scorer), Some(tally)) = (self, tally) {
@@ -117,6 +150,7 @@ impl CompiledRows {
             CompiledRows::Features(matrix) => matrix.make(shard),
             CompiledRows::Scores(scorer) => scorer.score(&shard.batch),
             CompiledRows::InMicroseconds(rows) => Ok(microseconds::rows(&rows.make(shard)?)),
+            CompiledRows::Delta { rows, layout, .. } => layout.convert(&rows.make(shard)?).map_err(rejected_value),
         }
     }
 }

@@ -20,7 +20,7 @@ use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::query::local::{Local, LocalOptions};
 use sheaf_dataflow::query::{QueryProgress, QueryRequest, RunQueries};
 use sheaf_dataflow::reading;
-use sheaf_job::{ErrorKind, Format, Job, Table};
+use sheaf_job::{ErrorKind, Format, Job, Mode, Table};
 use tokio::sync::watch;
 
 use crate::support::{self, Folder, NOW_NS, write_parquet};
@@ -422,14 +422,16 @@ async fn rows_are_added_to_the_partitions_of_a_delta_table() {
     }});
     commit(&folder, 0, &[json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}), table]);
     let (rows, lake) = (batch(0, 30), folder.location("lake"));
-    let error = write::check(&folder.stores, &lake, rows.project(&[0]).unwrap().schema()).await.unwrap_err().to_string();
+    let error = write::layout(&folder.stores, &lake, rows.project(&[0]).unwrap().schema()).await.unwrap_err().to_string();
     assert!(error.contains("partitioned by `name`, and the new rows have no such column"), "{error}");
-    write::check(&folder.stores, &lake, rows.schema()).await.unwrap();
-    for (run, replaces, count) in [("a", false, 30), ("a", false, 30), ("b", false, 60), ("c", true, 30)] {
+    let layout = write::layout(&folder.stores, &lake, rows.schema()).await.unwrap();
+    for (run, mode, count) in
+        [("a", Mode::Append, 30), ("a", Mode::Append, 30), ("b", Mode::Append, 60), ("c", Mode::Overwrite, 30)]
+    {
         let path = format!("run-{run}/part.parquet");
         write_parquet(&folder.path(&format!("lake/{path}")), &rows, 7);
-        let addition = Addition { run: run.into(), replaces, columns: rows.schema() };
-        write::add(&folder.stores, &lake, addition, vec![Added { path, rows: 30 }]).await.unwrap();
+        let addition = Addition { run: run.into(), writer: "test".into(), mode };
+        write::add(&folder.stores, &lake, addition, layout.clone(), vec![Added { path, rows: 30 }]).await.unwrap();
         assert_eq!(inspect(&folder.stores, &Table::at("t", &lake)).await.unwrap().rows, count, "{run}");
     }
     write_parquet(&folder.path("plain.parquet"), &rows, 7);

@@ -7,6 +7,7 @@ mod objects;
 
 use arrow::datatypes::SchemaRef;
 use serde::{Deserialize, Serialize};
+use sheaf_dataflow::delta::DeltaLayout;
 use sheaf_dataflow::delta::write::is_table;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::{Stores, is_remote};
@@ -76,8 +77,8 @@ impl Target {
         Ok(match (self.mode, is_remote(&self.to)) {
             _ if self.format == Some(Format::Delta) => Way::Delta,
             _ if is_table(stores, &stores.canonical(&self.to).map_err(refused)?).await? => Way::Delta,
-            (Mode::Overwrite, false) => Way::Folder,
-            _ => Way::Objects,
+            (Mode::Append, _) | (_, true) => Way::Objects,
+            (_, false) => Way::Folder,
         })
     }
 
@@ -87,6 +88,20 @@ impl Target {
             Way::Folder => folder::check(stores, self),
             Way::Objects => objects::check(stores, self).await,
             Way::Delta => delta::check(stores, self).await,
+        }
+    }
+
+    /// Returns whether the results go into a Delta table, existing or new.
+    pub async fn is_delta_table(&self, stores: &Stores) -> Result<bool, Fault> {
+        Ok(matches!(self.way(stores).await?, Way::Delta))
+    }
+
+    /// Rejects, at planning, columns that a Delta table cannot take. `is_complete` says that the rows have no other columns. A
+    /// column of the null type stands for one whose type is not known yet.
+    pub async fn check_columns(&self, stores: &Stores, columns: SchemaRef, is_complete: bool) -> Result<(), Fault> {
+        match self.way(stores).await? {
+            Way::Delta => delta::check_columns(stores, self, columns, is_complete).await,
+            Way::Folder | Way::Objects => Ok(()),
         }
     }
 
@@ -110,11 +125,11 @@ impl Target {
 }
 
 impl Output {
-    /// Refuses rows that do not fit those which are there, where that matters.
-    pub async fn check_rows(&mut self, rows: SchemaRef) -> Result<(), Fault> {
+    /// Returns the layout that the files must be written with if they go into a Delta table, or rejects the rows' schema.
+    pub async fn plan_layout(&mut self, rows: SchemaRef) -> Result<Option<DeltaLayout>, Fault> {
         match self {
-            Self::Delta(version) => version.check(rows).await,
-            Self::Folder(_) | Self::Objects(_) => Ok(()),
+            Self::Delta(version) => version.plan_layout(rows).await.map(Some),
+            Self::Folder(_) | Self::Objects(_) => Ok(None),
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arrow::array::RecordBatch;
 use futures::StreamExt as _;
 use parquet::arrow::ArrowWriter;
+use sheaf_dataflow::delta::NanColumns;
 use sheaf_dataflow::encoding;
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_dataflow::reader::Reader;
@@ -118,19 +119,26 @@ async fn write(reader: &Reader, rows: &CompiledRows, shards: Range<u32>, path: &
         ArrowWriter::try_new(file, rows.schema(), Some(properties.build())).map_err(|e| disk(path, e))
     };
     let mut writer = None;
+    let mut nan_columns = matches!(rows, CompiledRows::Delta { .. }).then(NanColumns::default);
     let written = make(reader, rows, shards, |made| {
         let writer = match &mut writer {
             Some(writer) => writer,
             none => none.insert(open(made)?),
         };
         writer.write(made).map_err(|e| disk(path, e))?;
+        if let Some(columns) = &mut nan_columns {
+            columns.observe(made);
+        }
         if writer.in_progress_size() >= ROW_GROUP_BYTES {
             writer.flush().map_err(|e| disk(path, e))?;
         }
         Ok(())
     });
     let written = written.await?;
-    let writer = writer.map_or_else(|| open(&RecordBatch::new_empty(rows.schema())), Ok)?;
+    let mut writer = writer.map_or_else(|| open(&RecordBatch::new_empty(rows.schema())), Ok)?;
+    if let Some(columns) = nan_columns {
+        writer.append_key_value_metadata(columns.into_footer_entry());
+    }
     writer.close().map_err(|e| disk(path, e))?;
     Ok(written)
 }

@@ -44,9 +44,10 @@ pub struct PredictArgs {
     /// of the rows
     #[arg(long, value_name = "DIR")]
     pub to: String,
-    /// What becomes of rows that are there: `overwrite` replaces predictions of the same model, `append` writes beside them
-    #[arg(long, value_parser = mode, default_value = "overwrite", hide_possible_values = true)]
-    pub mode: Mode,
+    /// What happens to existing rows: `append` keeps them; `overwrite` also replaces rows that others wrote to a Delta table
+    /// [default: replace predictions of the same model, and fail if there are other rows]
+    #[arg(long, value_parser = mode, hide_possible_values = true)]
+    pub mode: Option<Mode>,
     /// `delta` makes a Delta table where there is none yet
     #[arg(long, value_parser = format, value_name = "FORMAT")]
     pub format: Option<Format>,

@@ -48,7 +48,7 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
         artifact: record.artifact.clone(),
         reference: args.model.clone(),
         to,
-        mode: args.mode,
+        mode: args.mode.unwrap_or_default(),
         format: args.format,
         keep: args.keep.clone(),
         writer: None,
@@ -177,8 +177,12 @@ async fn local(
     let token = format!("{}-{now_ns}", std::process::id());
     let target = order.target(token);
     target.check(stores).await?;
-    let dataset = prepared(&planned, stores, scratch).await?;
     let scored = sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema);
+    if target.is_delta_table(stores).await? {
+        let columns = scored.compile(Arc::clone(&planned.schema), &stores.session(planned.now_ns)).map_err(Fault::from)?.schema();
+        target.check_columns(stores, columns, true).await?;
+    }
+    let dataset = prepared(&planned, stores, scratch).await?;
     let reader = Reader::open(Arc::new(dataset.clone()), stores.clone(), scored.inputs()).await?;
     let mut compiled = scored.compile(reader.schema(), &stores.session(planned.now_ns)).map_err(Fault::from)?;
     let times = microseconds::deciding(&reader.schema(), &compiled.schema());
@@ -190,12 +194,15 @@ async fn local(
     }
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
     let mut output = target.open(stores).await?;
-    let fits = output.check_rows(compiled.schema()).await;
+    let layout = output.plan_layout(compiled.schema()).await;
     let chunks = chunks(dataset.boundaries(), dataset.shards());
     // Along the same tree as on a cluster.
     let mut tallies = Merger::new(chunks.len() as u32 - 1);
     let write = async || -> Result<Vec<(String, u64)>, Fault> {
-        fits?;
+        let compiled = match layout? {
+            Some(layout) => compiled.into_delta(layout)?,
+            None => compiled,
+        };
         let place = Place::open(stores, &output.staging())?;
         let mut files = Vec::new();
         for (index, pair) in chunks.windows(2).enumerate() {

@@ -75,10 +75,14 @@ pub async fn write(driver: &mut Driver, dataset: &Dataset, rows: Rows, target: &
 async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output::Target) -> Result<Written, Fault> {
     let (rows, schema) = as_written(driver, dataset, rows).await?;
     let mut output = place.open(&driver.context.stores).await?;
-    if let Err(fault) = output.check_rows(schema).await {
-        output.discard().await;
-        return Err(fault);
-    }
+    let rows = match output.plan_layout(schema).await {
+        Ok(Some(layout)) => Rows::Delta { rows: Box::new(rows), layout: Box::new(layout) },
+        Ok(None) => rows,
+        Err(fault) => {
+            output.discard().await;
+            return Err(fault);
+        }
+    };
     let chunks = chunks(dataset.boundaries(), dataset.shards());
     let files: Vec<String> = (0..chunks.len() as u32 - 1).map(file_name).collect();
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);

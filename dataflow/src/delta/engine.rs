@@ -1,5 +1,5 @@
 //! What the Delta kernel asks of us: files listed and read from one of our stores, and the JSON and Parquet of the log decoded.
-//! Of the table it writes the log alone. The kernel knows no futures, so all of this runs on a thread for work that blocks.
+//! It writes only checkpoints. The kernel knows no futures, so all of this runs on a thread for work that blocks.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -25,6 +25,9 @@ use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ParquetRecordBatchReaderBuilder};
+use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
+use parquet::basic::Compression;
+use parquet::file::properties::WriterProperties;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::runtime::Handle;
 use url::Url;
@@ -47,7 +50,7 @@ pub(super) struct Reading {
 }
 
 fn read_only<T>() -> KernelResult<T> {
-    Err(KernelError::unsupported("nothing but the log of a Delta table is written"))
+    Err(KernelError::unsupported("the Delta kernel may only write checkpoints"))
 }
 
 fn failed(error: object_store::Error) -> KernelError {
@@ -196,8 +199,23 @@ impl ParquetHandler for Reading {
         })
     }
 
-    fn write_parquet_file(&self, _: Url, _: KernelResultIteratorStatic<Box<dyn EngineData>>) -> KernelResult<FileSize> {
-        read_only()
+    /// Writes a checkpoint.
+    fn write_parquet_file(&self, location: Url, data: KernelResultIteratorStatic<Box<dyn EngineData>>) -> KernelResult<FileSize> {
+        let mut batches = data.map(|data| -> KernelResult<RecordBatch> {
+            Ok(ArrowEngineData::try_from_engine_data(data?)?.record_batch().clone())
+        });
+        let first = batches.next().ok_or_else(|| KernelError::generic("the checkpoint has no actions"))??;
+        let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
+        let options = ArrowWriterOptions::new().with_properties(properties).with_skip_arrow_metadata(true);
+        let mut writer = ArrowWriter::try_new_with_options(Vec::<u8>::new(), first.schema(), options)?;
+        writer.write(&first)?;
+        for batch in batches {
+            writer.write(&batch?)?;
+        }
+        let bytes = writer.into_inner()?;
+        let (size, path) = (bytes.len() as u64, Path::from_url_path(location.path()).map_err(KernelError::generic_err)?);
+        self.runtime.block_on(self.store.put(&path, bytes.into())).map_err(failed)?;
+        Ok(size)
     }
 
     fn read_parquet_footer(&self, file: &FileMeta) -> KernelResult<ParquetFooter> {

@@ -1,10 +1,20 @@
-//! Delta tables, by the Delta kernel: [`log`] says which Parquet files count, [`rows`] reads those of which not all rows count,
-//! [`write`] adds new ones.
+//! Delta tables. The Delta kernel replays the log and writes checkpoints; Sheaf reads and writes the data files and the commits.
+//!
+//! Reading: `log` lists the active files, `skipping` prunes them by statistics, `mapping` identifies their columns, and `rows`
+//! applies deletion vectors and column mapping. Writing: [`write`] checks the table and commits, and `layout` converts the rows.
 
+mod cast;
+mod checkpoint;
+mod commit;
 mod engine;
+mod features;
+mod layout;
 mod log;
+mod mapping;
 mod parts;
 mod rows;
+mod skipping;
+mod statistics;
 pub mod write;
 
 use delta_kernel::KernelError;
@@ -14,8 +24,12 @@ use url::{Position, Url};
 use crate::error::DataError;
 use crate::stores::{Stores, locate, root};
 use engine::Reading;
+pub use layout::DeltaLayout;
 pub(crate) use log::{Column, File, Log};
+pub(crate) use mapping::ColumnMapper;
 pub(crate) use rows::{Rewritten, rewritten};
+pub(crate) use skipping::LogStatistics;
+pub use statistics::NanColumns;
 
 /// Reads the log of the table in a folder.
 pub(crate) async fn log(stores: &Stores, folder: &str) -> Result<Log, DataError> {
@@ -38,9 +52,9 @@ fn failed(folder: &str, what: &str, error: &KernelError) -> DataError {
     DataError::input(folder, format!("not {what} a Delta table: {}", error_text(error)))
 }
 
+/// Returns the whole message of a kernel error on one line.
 fn error_text(error: &KernelError) -> String {
-    let text = error.to_string();
-    text.lines().next().unwrap_or_default().to_owned()
+    error.without_backtrace().to_string().lines().map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
 /// Where a file of the log lies, as our stores name it.

@@ -7,12 +7,14 @@ use arrow::array::{Array, AsArray, RecordBatch, UInt64Array};
 use arrow::compute::{cast, concat_batches, take_record_batch};
 use arrow::datatypes::DataType;
 use bytes::Bytes;
+use delta_kernel::schema::DataType as DeltaType;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use parquet::basic::Compression;
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 
+use super::statistics::NanColumns;
 use super::write::Added;
 use crate::error::DataError;
 use crate::stores::Stores;
@@ -20,9 +22,10 @@ use crate::stores::Stores;
 /// Partition values by column, as the log has them.
 pub(super) type Values = BTreeMap<String, Option<String>>;
 
-/// Whether the text that Arrow makes of such values is that of the protocol.
-pub(super) fn can_partition(kind: &DataType) -> bool {
-    kind.is_integer() || kind.is_string() || matches!(kind, DataType::Boolean | DataType::Date32)
+/// Returns whether Arrow formats values of this type as the protocol requires of partition values.
+pub(super) fn can_partition(kind: &DeltaType) -> bool {
+    use DeltaType as T;
+    [T::BYTE, T::SHORT, T::INTEGER, T::LONG, T::STRING, T::BOOLEAN, T::DATE].contains(kind)
 }
 
 /// Writes the rows of a file anew beside it, a file for each partition.
@@ -67,6 +70,9 @@ fn split(file: Bytes, by: &[String]) -> Result<Vec<Part>, ParquetError> {
         let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
         let mut writer = ArrowWriter::try_new(Vec::<u8>::new(), batch.schema(), Some(properties))?;
         writer.write(&batch)?;
+        let mut nan_columns = NanColumns::default();
+        nan_columns.observe(&batch);
+        writer.append_key_value_metadata(nan_columns.into_footer_entry());
         let values = by.iter().cloned().zip(key.into_iter().map(|text| (!text.is_empty()).then(|| text.to_owned()))).collect();
         parts.push(Part { values, rows: batch.num_rows() as u64, bytes: writer.into_inner()?.into() });
     }

@@ -1,13 +1,13 @@
 //! Parquet files of Delta tables that are not read as they are: rows are deleted in them, or columns were renamed since. They are
 //! given on as a stream of Arrow IPC with the rows that count, under the names of today.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use arrow::ipc::writer::StreamEncoder;
-use arrow::record_batch::RecordBatch;
+use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use bytes::Bytes;
 use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
 use futures::stream::{self, BoxStream};
@@ -17,6 +17,8 @@ use tokio::runtime::Handle;
 use url::Url;
 
 use super::engine::Reading;
+use super::log::File;
+use super::mapping::FileMapping;
 use crate::error::DataError;
 use crate::parquet_file::ParquetFile;
 use crate::pin::PinnedObject;
@@ -31,12 +33,16 @@ pub struct Rewritten {
     names: BTreeMap<String, String>,
     /// The deletion vector as the log describes it.
     deleted: Option<String>,
+    /// Columns of the file that are left out, because the table has another column of the same name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    hidden: BTreeSet<String>,
 }
 
 impl Rewritten {
-    /// Of a file of the table at a URL: new names of columns by the old ones, and a deletion vector as the log has it.
-    pub(crate) fn of(table: &Url, names: &BTreeMap<String, String>, deleted: Option<&str>) -> Self {
-        Self { table: table.to_string(), names: names.clone(), deleted: deleted.map(str::to_owned) }
+    /// Describes a data file of the table at a URL.
+    pub(crate) fn of(table: &Url, file: &File, mapping: FileMapping) -> Self {
+        let deleted = file.deleted.as_ref().map(|deleted| deleted.descriptor.to_string());
+        Self { table: table.to_string(), names: mapping.renamed, deleted, hidden: mapping.hidden }
     }
 }
 
@@ -55,22 +61,26 @@ async fn encoded(object: PinnedObject, how: Rewritten) -> Result<BoxStream<'stat
     let file = ParquetFile::of(object).await?;
     let total = file.row_groups().sum();
     let rows = file.rows(kept(&deleted, total))?;
+    let names = file.names();
+    let visible: Arc<[usize]> = (0..names.len()).filter(|at| !how.hidden.contains(&names[*at])).collect();
     let name = |name: &String| how.names.get(name).unwrap_or(name).clone();
-    let fields = file.schema().fields().iter().zip(file.names()).map(|(field, own)| field.as_ref().clone().with_name(name(&own)));
+    let fields = visible.iter().map(|at| file.schema().field(*at).clone().with_name(name(&names[*at])));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     let failed = move |error: arrow::error::ArrowError| DataError::internal(&location, error);
     let encoder = StreamEncoder::try_new(&schema).map_err(&failed)?;
-    let state = (rows, Some(encoder), schema, failed);
-    let pieces = stream::try_unfold(state, |(mut rows, encoder, schema, failed)| async move {
+    let rows = rows.map_ok(move |batch| {
+        let columns = visible.iter().map(|at| Arc::clone(batch.column(*at))).collect();
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)
+    });
+    let state = (rows.boxed(), Some(encoder), failed);
+    let pieces = stream::try_unfold(state, |(mut rows, encoder, failed)| async move {
         let Some(mut encoder) = encoder else { return Ok::<_, DataError>(None) };
         let buffers = match rows.try_next().await? {
-            None => return Ok(Some((encoder.finish().map_err(&failed)?, (rows, None, schema, failed)))),
-            Some(batch) => {
-                let batch = RecordBatch::try_new(Arc::clone(&schema), batch.columns().to_vec()).map_err(&failed)?;
-                encoder.encode(&batch).map_err(&failed)?
-            }
+            None => return Ok(Some((encoder.finish().map_err(&failed)?, (rows, None, failed)))),
+            Some(batch) => encoder.encode(&batch.map_err(&failed)?).map_err(&failed)?,
         };
-        Ok(Some((buffers, (rows, Some(encoder), schema, failed))))
+        Ok(Some((buffers, (rows, Some(encoder), failed))))
     });
     let bytes = |buffers: Vec<arrow::buffer::Buffer>| stream::iter(buffers).map(|buffer| Ok(Bytes::copy_from_slice(&buffer)));
     Ok(pieces.map_ok(bytes).try_flatten().boxed())

@@ -1,32 +1,31 @@
-//! New versions of a Delta table: Parquet files that lie in its folder already are taken in by one commit. Until then nobody who
-//! reads the table sees them.
+//! Writing to a Delta table: the checks before any row is computed, and the commit of the Parquet files that workers have written
+//! into the table's folder. Readers do not see those files before the commit.
+//!
+//! A write that the table cannot take fails with [`DataError::Job`]. After that error it is certain that nothing was committed.
 
-use std::io::Cursor;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::datatypes::{Field, Schema, SchemaRef};
-use arrow::json::{Reader, ReaderBuilder};
-use delta_kernel::committer::FileSystemCommitter;
-use delta_kernel::engine::arrow_conversion::{TryFromArrow, TryIntoArrow};
-use delta_kernel::engine::arrow_data::ArrowEngineData;
-use delta_kernel::schema::StructType;
-use delta_kernel::transaction::UpdateTableOperation;
-use delta_kernel::transaction::create_table::create_table;
+use arrow::datatypes::SchemaRef;
+use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
-use serde_json::json;
-use url::Url;
+use futures::{StreamExt, TryStreamExt};
+use sheaf_job::{JobError, Mode};
 
+use super::commit::{NewFile, PendingCommit, transaction_id};
+use super::engine::Reading;
+use super::layout::DeltaLayout;
+use super::log::{self, File};
 use super::parts::{self, Values};
-use super::{engine::Reading, failed, opened};
+use super::{checkpoint, failed, features, opened, statistics};
 use crate::error::DataError;
+use crate::parquet_file::ParquetFile;
 use crate::pin::PinnedFile;
 use crate::stores::Stores;
+use crate::table::PARALLEL;
 
-/// What the log says of who wrote.
-const ENGINE: &str = concat!("sheaf/", env!("CARGO_PKG_VERSION"));
-
-/// Most versions that others write while one of ours waits for its turn.
-const MOST_CONFLICTS: u32 = 100;
+/// How often a commit is retried after another writer took its version.
+const MAX_CONFLICTS: u32 = 100;
 
 /// A file that becomes part of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,189 +39,217 @@ pub struct Added {
 /// Who adds files to a table, and how.
 #[derive(Debug, Clone)]
 pub struct Addition {
-    /// The run that does.
+    /// The id of the run. A run commits at most once.
     pub run: String,
-    /// Whether they take the place of all that is there.
-    pub replaces: bool,
-    /// Columns of their rows; a table is made with them where there is none.
-    pub columns: SchemaRef,
+    /// The job section or model that owns the new files.
+    pub writer: String,
+    /// What happens to the table's existing rows.
+    pub mode: Mode,
 }
 
-/// Whether a folder holds a Delta table.
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error(transparent)]
+    Kernel(#[from] KernelError),
+    #[error(transparent)]
+    Rejected(#[from] JobError),
+}
+
+/// Returns whether a folder holds a Delta table.
 pub async fn is_table(stores: &Stores, folder: &str) -> Result<bool, DataError> {
     Ok(!stores.list(&format!("{}/_delta_log", folder.trim_end_matches('/'))).await?.is_empty())
 }
 
-/// Rows that a run has added to a table, if it has.
+/// Returns the number of rows that a run has committed to a table, if it has committed.
 pub async fn rows_of(stores: &Stores, folder: &str, run: &str) -> Result<Option<u64>, DataError> {
     let run = run.to_owned();
-    blocking(stores, folder, move |reading, table| rows_in(&snapshot(&reading, &table)?, &reading, &run)).await
+    with_table(stores, folder, move |table, reading| Ok(committed_rows(table.as_deref(), reading, &run)?)).await
 }
 
-/// Refuses rows that do not fit the columns of a table; where there is none, those of which no table can be made.
-pub async fn check(stores: &Stores, folder: &str, rows: SchemaRef) -> Result<(), DataError> {
-    if !is_table(stores, folder).await? {
-        return blocking(stores, folder, move |_, _| columns(&rows).map(drop)).await;
-    }
-    let wrong = blocking(stores, folder, move |reading, table| misfit(&snapshot(&reading, &table)?, &rows)).await?;
-    match wrong {
-        Some(message) => Err(DataError::input(folder, message)),
-        None => Ok(()),
-    }
-}
-
-/// Takes files into a table in one version. A run does it once, however often it is asked to.
-pub async fn add(stores: &Stores, folder: &str, addition: Addition, files: Vec<Added>) -> Result<(), DataError> {
-    let folder = folder.trim_end_matches('/');
-    let by = match is_table(stores, folder).await? {
-        true => blocking(stores, folder, |reading, table| Ok(partitioned_by(&snapshot(&reading, &table)?))).await?,
-        false => Vec::new(),
-    };
-    if by.is_empty() {
-        let whole = files.into_iter().map(|file| (file, Values::new())).collect();
-        return take_in(stores, folder, addition, whole).await;
-    }
-    if rows_of(stores, folder, &addition.run).await?.is_none() {
-        let mut cut = Vec::new();
-        for file in &files {
-            cut.extend(parts::cut(stores, folder, file, by.clone()).await?);
-        }
-        take_in(stores, folder, addition, cut).await?;
-    }
-    for file in &files {
-        // The version is written; a file that stays is no part of it, and Delta's own cleaning removes it.
-        let _ = stores.delete(&format!("{folder}/{}", file.path)).await;
-    }
-    Ok(())
-}
-
-fn partitioned_by(snapshot: &SnapshotRef) -> Vec<String> {
-    snapshot.table_configuration().metadata().partition_columns().to_vec()
-}
-
-async fn take_in(stores: &Stores, folder: &str, addition: Addition, files: Vec<(Added, Values)>) -> Result<(), DataError> {
-    let mut lines = String::new();
-    for (file, values) in &files {
-        let location = format!("{folder}/{}", file.path);
-        let pinned = PinnedFile::pin(stores, &location, file.path.clone()).await?;
-        let line = json!({
-            "path": file.path, "partitionValues": values, "size": pinned.size,
-            "modificationTime": pinned.modified_ns / 1_000_000, "stats": {"numRecords": file.rows},
-        });
-        lines.push_str(&format!("{line}\n"));
-    }
-    let (is_there, rows) = (is_table(stores, folder).await?, files.iter().map(|(file, _)| file.rows).sum());
-    blocking(stores, folder, move |reading, table| {
-        if !is_there && create(&reading, &table, &addition, rows, &lines)? {
-            return Ok(());
-        }
-        commit(&reading, &table, &addition, rows, &lines)
+/// Rejects a table that uses an unsupported feature, or whose rows the writer may not replace.
+pub async fn check(stores: &Stores, folder: &str, addition: Addition) -> Result<(), DataError> {
+    with_table(stores, folder, move |table, reading| {
+        let Some(snapshot) = table else { return Ok(()) };
+        features::check_writable(&snapshot)?;
+        replaced_files(&snapshot, reading, &addition).map(drop)
     })
     .await
 }
 
-async fn blocking<T: Send + 'static>(
+/// Returns the layout that rows must be written with, or rejects their schema. If there is no table, it is that of a new one.
+pub async fn layout(stores: &Stores, folder: &str, rows: SchemaRef) -> Result<DeltaLayout, DataError> {
+    with_table(stores, folder, move |table, _| {
+        let layout = table.map_or_else(|| DeltaLayout::for_new_table(&rows), |snapshot| Ok(DeltaLayout::of_table(&snapshot)))?;
+        layout.file_schema(rows)?;
+        Ok(layout)
+    })
+    .await
+}
+
+/// Rejects columns that the table cannot take, when the rows will have further columns that are not known yet.
+pub async fn check_columns(stores: &Stores, folder: &str, known: SchemaRef) -> Result<(), DataError> {
+    with_table(stores, folder, move |table, _| match table {
+        Some(snapshot) => Ok(DeltaLayout::of_table(&snapshot).check_columns(&known)?),
+        None => Ok(DeltaLayout::for_new_table(&known).map(drop)?),
+    })
+    .await
+}
+
+/// Commits files that were written with `layout` as one version. A run commits once, however often this is called.
+pub async fn add(
     stores: &Stores,
     folder: &str,
-    work: impl FnOnce(Reading, Url) -> KernelResult<T> + Send + 'static,
-) -> Result<T, DataError> {
-    let (reading, table) = opened(stores, folder)?;
-    let done = tokio::task::spawn_blocking(move || work(reading, table)).await;
-    done.map_err(|e| DataError::internal(folder, e))?.map_err(|error| failed(folder, "written to", &error))
-}
-
-fn snapshot(reading: &Reading, table: &Url) -> KernelResult<SnapshotRef> {
-    Snapshot::builder_for(table.as_str()).build(reading)
-}
-
-/// A run is an application of its own to the log, and its version the number of rows: so it is known to have written.
-fn rows_in(snapshot: &SnapshotRef, reading: &Reading, run: &str) -> KernelResult<Option<u64>> {
-    Ok(snapshot.get_app_id_version(&application(run), reading)?.and_then(|rows| u64::try_from(rows).ok()))
-}
-
-fn application(run: &str) -> String {
-    format!("sheaf-{run}")
-}
-
-/// Why rows cannot become part of a table.
-fn misfit(snapshot: &SnapshotRef, rows: &Schema) -> KernelResult<Option<String>> {
-    for name in partitioned_by(snapshot) {
-        let why = match rows.field_with_name(&name) {
-            Ok(field) if parts::can_partition(field.data_type()) => continue,
-            Ok(_) => "which is no text, whole number, date or truth value; name a folder of its own",
-            Err(_) => "and the new rows have no such column; name it in `keep`, or make it in `prepare`",
-        };
-        return Ok(Some(format!("this Delta table is partitioned by `{name}`, {why}")));
-    }
-    let (table, rows) = (snapshot.schema(), StructType::try_from_arrow(rows)?);
-    if let Some(field) = table.fields().find(|field| rows.field(field.name()).is_none() && !field.is_nullable()) {
-        return Ok(Some(format!(
-            "column `{}` of this Delta table must have a value, and the new rows have no such column",
-            field.name()
-        )));
-    }
-    for field in rows.fields() {
-        let Some(own) = table.field(field.name()) else {
-            let names: Vec<&str> = table.fields().map(|field| field.name().as_str()).collect();
-            let message = format!("this Delta table has no column `{}`; it has {}", field.name(), names.join(", "));
-            return Ok(Some(message));
-        };
-        if own.data_type() != field.data_type() {
-            let (new, there) = (field.data_type(), own.data_type());
-            return Ok(Some(format!("column `{}` is {new} in the new rows and {there} in this Delta table", field.name())));
-        }
-    }
-    Ok(None)
-}
-
-/// Columns of a table that is made for rows. Every one may be null: later rows need not have it.
-fn columns(rows: &Schema) -> KernelResult<Arc<StructType>> {
-    let fields: Vec<Field> = rows.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
-    Ok(Arc::new(StructType::try_from_arrow(&Schema::new(fields))?))
-}
-
-/// Makes a table that begins with the files; false if somebody else has made one meanwhile.
-fn create(reading: &Reading, table: &Url, addition: &Addition, rows: u64, lines: &str) -> KernelResult<bool> {
-    let builder = create_table(table.as_str(), columns(&addition.columns)?, ENGINE, true);
-    let builder = builder.with_transaction_id(application(&addition.run), version(rows));
-    let mut transaction = builder.build(reading, Box::new(FileSystemCommitter::new()))?;
-    for batch in files(transaction.add_files_schema(), lines)? {
-        transaction.add_files(Box::new(ArrowEngineData::new(batch?)));
-    }
-    Ok(transaction.commit(reading)?.is_committed())
-}
-
-/// Files as the kernel takes them.
-fn files<'l>(columns: &StructType, lines: &'l str) -> KernelResult<Reader<Cursor<&'l str>>> {
-    let columns: Schema = columns.try_into_arrow()?;
-    Ok(ReaderBuilder::new(Arc::new(columns)).build(Cursor::new(lines))?)
-}
-
-fn version(rows: u64) -> i64 {
-    i64::try_from(rows).unwrap_or(i64::MAX)
-}
-
-fn commit(reading: &Reading, table: &Url, addition: &Addition, rows: u64, lines: &str) -> KernelResult<()> {
-    for _ in 0..MOST_CONFLICTS {
-        let snapshot = snapshot(reading, table)?;
-        if rows_in(&snapshot, reading, &addition.run)?.is_some() {
-            return Ok(());
-        }
-        let builder = Arc::clone(&snapshot).update_table(UpdateTableOperation::Write, ENGINE, true);
-        let builder = builder.with_transaction_id(application(&addition.run), version(rows));
-        let mut transaction = builder.build(reading, Box::new(FileSystemCommitter::new()))?;
-        if addition.replaces {
-            for there in snapshot.scan_builder().build()?.scan_metadata(reading)? {
-                transaction.remove_files(there?.scan_files);
+    addition: Addition,
+    layout: DeltaLayout,
+    files: Vec<Added>,
+) -> Result<(), DataError> {
+    let folder = folder.trim_end_matches('/');
+    let (run, planned) = (addition.run.clone(), layout.clone());
+    let (committed, indexed) = with_table(stores, folder, move |table, reading| {
+        let indexed = statistics::indexed_columns(&planned, table.as_deref().map(|snapshot| (snapshot, reading)))?;
+        Ok((committed_rows(table.as_deref(), reading, &run)?, indexed))
+    })
+    .await?;
+    let by = layout.physical_partition_columns();
+    let is_committed_whole = |file: &Added| by.is_empty() && file.rows > 0;
+    if committed.is_none() {
+        let mut parts = Vec::new();
+        for file in files.iter().filter(|file| file.rows > 0) {
+            match is_committed_whole(file) {
+                true => parts.push((file.clone(), Values::new())),
+                false => parts.extend(parts::cut(stores, folder, file, by.clone()).await?),
             }
         }
-        for batch in files(transaction.add_files_schema(), lines)? {
-            transaction.add_files(Box::new(ArrowEngineData::new(batch?)));
+        let described: Vec<_> =
+            parts.into_iter().map(|(file, values)| describe(stores, folder, file, values, &indexed)).collect();
+        let files = futures::stream::iter(described).buffered(PARALLEL).try_collect().await?;
+        commit(stores, folder, Arc::new(PendingCommit { addition, layout, files })).await?;
+    }
+    for file in files.iter().filter(|file| !is_committed_whole(file)) {
+        if let Err(error) = stores.delete(&format!("{folder}/{}", file.path)).await {
+            tracing::warn!(folder, file = file.path, %error, "an intermediate file was not removed; VACUUM will remove it");
         }
-        // Another version came first, or the answer to our own got lost: then the table is looked at again.
-        if transaction.commit(reading)?.is_committed() {
+    }
+    Ok(())
+}
+
+/// Reads the size and the statistics of a new file.
+async fn describe(
+    stores: &Stores,
+    folder: &str,
+    file: Added,
+    partition_values: Values,
+    indexed: &BTreeSet<String>,
+) -> Result<NewFile, DataError> {
+    let location = format!("{folder}/{}", file.path);
+    let pinned = PinnedFile::pin(stores, &location, file.path.clone()).await?;
+    let footer = ParquetFile::open(stores, &pinned).await?;
+    let statistics = statistics::to_json(&footer, indexed).map_err(|error| DataError::internal(&location, error))?;
+    let modified_ms = pinned.modified_ns / 1_000_000;
+    Ok(NewFile { path: file.path, partition_values, size: pinned.size, modified_ms, rows: file.rows, statistics })
+}
+
+/// The next version of a table, ready to be written.
+struct NextVersion {
+    version: u64,
+    actions: Vec<serde_json::Value>,
+    needs_checkpoint: bool,
+}
+
+async fn commit(stores: &Stores, folder: &str, pending: Arc<PendingCommit>) -> Result<(), DataError> {
+    for _ in 0..MAX_CONFLICTS {
+        let (pending, location) = (Arc::clone(&pending), folder.to_owned());
+        let next = with_table(stores, folder, move |table, reading| next_version(&pending, table, reading, &location)).await?;
+        let Some(NextVersion { version, actions, needs_checkpoint }) = next else { return Ok(()) };
+        let text = actions.iter().map(|action| action.to_string() + "\n").collect::<String>();
+        // If the version exists, another writer was faster or the response to this request was lost. The next pass finds out.
+        if stores.put_if_absent(&format!("{folder}/_delta_log/{version:020}.json"), text.into()).await? {
+            if needs_checkpoint {
+                write_checkpoint(stores, folder).await;
+            }
             return Ok(());
         }
     }
-    Err(KernelError::generic(format!("{MOST_CONFLICTS} others wrote to the table meanwhile")))
+    Err(DataError::input(folder, format!("other writers committed first {MAX_CONFLICTS} times in a row; run the job again")))
+}
+
+/// Builds the commit on the table's current state, which may have changed since planning. Returns `None` if the run has committed.
+fn next_version(
+    pending: &PendingCommit,
+    table: Option<SnapshotRef>,
+    reading: &Reading,
+    location: &str,
+) -> Result<Option<NextVersion>, WriteError> {
+    let changed = || {
+        JobError::at("", "the schema or partitioning of this Delta table changed while the rows were being written")
+            .hint("run the job again")
+    };
+    let Some(snapshot) = table else {
+        if !pending.layout.is_plain() {
+            return Err(changed().into());
+        }
+        return Ok(Some(NextVersion { version: 0, actions: pending.create_actions(location)?, needs_checkpoint: false }));
+    };
+    if committed_rows(Some(snapshot.as_ref()), reading, &pending.addition.run)?.is_some() {
+        return Ok(None);
+    }
+    features::check_writable(&snapshot)?;
+    if DeltaLayout::of_table(&snapshot) != pending.layout {
+        return Err(changed().into());
+    }
+    let actions = pending.update_actions(&snapshot, reading, &replaced_files(&snapshot, reading, &pending.addition)?)?;
+    Ok(Some(NextVersion { version: snapshot.version() + 1, actions, needs_checkpoint: checkpoint::is_due_after(&snapshot) }))
+}
+
+/// Writes a checkpoint. The rows are committed already, so a failure is only logged, and the next commit tries again.
+async fn write_checkpoint(stores: &Stores, folder: &str) {
+    let write = |table: Option<SnapshotRef>, reading: &Reading| -> Result<(), WriteError> {
+        Ok(table.map_or(Ok(()), |snapshot| checkpoint::write(snapshot, reading))?)
+    };
+    if let Err(error) = with_table(stores, folder, write).await {
+        tracing::warn!(folder, %error, "the checkpoint of the Delta table was not written");
+    }
+}
+
+/// Returns the files that a write removes from the table, or the reason why it may not remove them.
+fn replaced_files(snapshot: &SnapshotRef, reading: &Reading, addition: &Addition) -> Result<Vec<File>, WriteError> {
+    if addition.mode == Mode::Append {
+        return Ok(Vec::new());
+    }
+    let files = log::active_files(snapshot, reading)?;
+    if !files.is_empty() && snapshot.table_configuration().is_feature_enabled(&TableFeature::AppendOnly) {
+        let error = JobError::at("", "this Delta table uses the feature `appendOnly`, so its rows cannot be replaced");
+        return Err(error.hint("set `mode: append` (`--mode append`)").into());
+    }
+    let foreign = files.iter().find(|file| file.writer.as_ref() != Some(&addition.writer));
+    let Some(foreign) = foreign.filter(|_| addition.mode != Mode::Overwrite) else { return Ok(files) };
+    let message = match &foreign.writer {
+        Some(other) => format!("this Delta table has rows that were written by `{other}`, not by `{}`", addition.writer),
+        None => format!("this Delta table has rows that are not marked as written by `{}`", addition.writer),
+    };
+    let hint = "set `mode: append` (`--mode append`) to keep them, or `mode: overwrite` to replace all rows of the table";
+    Err(JobError::at("", message).hint(hint).into())
+}
+
+fn committed_rows(table: Option<&Snapshot>, reading: &Reading, run: &str) -> KernelResult<Option<u64>> {
+    let Some(snapshot) = table else { return Ok(None) };
+    Ok(snapshot.get_app_id_version(&transaction_id(run), reading)?.and_then(|rows| u64::try_from(rows).ok()))
+}
+
+/// Runs blocking work on the latest snapshot of the table in a folder, or on `None` if there is no table.
+async fn with_table<T: Send + 'static>(
+    stores: &Stores,
+    folder: &str,
+    work: impl FnOnce(Option<SnapshotRef>, &Reading) -> Result<T, WriteError> + Send + 'static,
+) -> Result<T, DataError> {
+    let exists = is_table(stores, folder).await?;
+    let (reading, url) = opened(stores, folder)?;
+    let done = tokio::task::spawn_blocking(move || -> Result<T, WriteError> {
+        let table = exists.then(|| Snapshot::builder_for(url.as_str()).build(&reading)).transpose()?;
+        work(table, &reading)
+    });
+    done.await.map_err(|error| DataError::internal(folder, error))?.map_err(|error| match error {
+        WriteError::Kernel(error) => failed(folder, "writable as", &error),
+        WriteError::Rejected(error) => JobError { message: format!("{folder}: {}", error.message), ..error }.into(),
+    })
 }

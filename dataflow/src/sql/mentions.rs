@@ -21,12 +21,18 @@ pub(crate) struct Mention {
 }
 
 /// All mentions of a table in a query and in views, with their conditions about some columns. `None` unless each stands right under
-/// a WHERE and names the columns that it takes: `*` means those of all files.
-pub(crate) fn of(table: &str, columns: &[ColumnSpec], views: &[ViewText], sql: &str) -> Option<Vec<Mention>> {
+/// a WHERE and names the columns that it takes: `*` means those of all files, unless the table `has_fixed_schema`.
+pub(crate) fn of(
+    table: &str,
+    columns: &[ColumnSpec],
+    has_fixed_schema: bool,
+    views: &[ViewText],
+    sql: &str,
+) -> Option<Vec<Mention>> {
     if views.iter().any(|view| view.name == table) {
         return None;
     }
-    let mut look = Look { table, columns, named: 0, found: Vec::new() };
+    let mut look = Look { table, columns, has_fixed_schema, named: 0, found: Vec::new() };
     for sql in views.iter().map(|view| view.sql.as_str()).chain([sql]) {
         walk(&mut text::parse(sql, "").ok()?, &mut look).continue_value()?;
     }
@@ -36,6 +42,7 @@ pub(crate) fn of(table: &str, columns: &[ColumnSpec], views: &[ViewText], sql: &
 struct Look<'l> {
     table: &'l str,
     columns: &'l [ColumnSpec],
+    has_fixed_schema: bool,
     /// How often the table is named anywhere.
     named: usize,
     found: Vec<Mention>,
@@ -74,7 +81,7 @@ impl VisitorMut for Look<'_> {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         let is_named = |item: &SelectItem| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. });
-        let names_columns = !select.projection.is_empty() && select.projection.iter().all(is_named);
+        let names_columns = self.has_fixed_schema || (!select.projection.is_empty() && select.projection.iter().all(is_named));
         let Some(condition) = select.selection.as_ref().filter(|_| names_columns) else { return ControlFlow::Continue(()) };
         for table in select.from.iter().flat_map(filtered) {
             if let TableFactor::Table { name, alias, args: None, sample: None, .. } = table

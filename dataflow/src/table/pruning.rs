@@ -1,6 +1,6 @@
 //! Files that are never opened, since a query excludes them by their partition values. The conditions stay in the query, and the
 //! engine that runs it judges them here, too. Columns and types of a folder are then those of the other files: where these leave a
-//! doubt, all are opened.
+//! doubt, all are opened. Files of a Delta table are also skipped by the statistics in its log, and the log alone decides its schema.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,12 +8,16 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array};
 use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
 use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::TreeNode;
 use datafusion::datasource::MemTable;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::physical_optimizer::pruning::{PruningPredicateBuilder, PruningStatistics};
 use datafusion::physical_plan::collect;
 use futures::future::BoxFuture;
 use sheaf_job::{Param, Table};
 
 use super::{OpenTable, Partitions, open_some, planning_schema};
+use crate::delta::LogStatistics;
 use crate::error::DataError;
 use crate::sql::mentions::{self, FILE, Mention};
 use crate::sql::{self, TableShape, ViewText};
@@ -106,18 +110,36 @@ impl<'q> Sieve<'q> {
 
     /// Numbers of the files that some mention of the table may need, one at least; `None` where all are.
     pub(super) async fn passed(&self, stores: &Stores, partitions: &Partitions) -> Option<BTreeSet<u64>> {
-        let count = partitions.values.len();
+        self.passed_with(stores, partitions, None).await
+    }
+
+    /// As [`Sieve::passed`], also using the statistics of a Delta table's log.
+    pub(super) async fn passed_with(
+        &self,
+        stores: &Stores,
+        partitions: &Partitions,
+        statistics: Option<&LogStatistics<'_>>,
+    ) -> Option<BTreeSet<u64>> {
+        let count = statistics.map_or(partitions.values.len(), LogStatistics::num_containers);
         if count < 2 {
             return None;
         }
-        let mentions = mentions::of(self.name, &partitions.columns, self.question.views, self.question.sql)?;
-        let files = [self.files(partitions)?];
+        let columns = [statistics.map(LogStatistics::columns).unwrap_or_default(), partitions.columns.clone()].concat();
+        let mentions = mentions::of(self.name, &columns, statistics.is_some(), self.question.views, self.question.sql)?;
+        let files = self.files(partitions).map(|files| [files]);
         let mut passed = BTreeSet::new();
         for Mention { probes } in mentions {
             let mut own: BTreeSet<u64> = (0..count as u64).collect();
             for probe in probes {
                 // A condition that needs another column, or fails, excludes nothing.
-                if let Some(found) = self.ask(stores, &files, &probe).await {
+                let mut found = match &files {
+                    Some(files) => self.ask(stores, files, &probe).await,
+                    None => None,
+                };
+                if let (None, Some(statistics)) = (&found, statistics) {
+                    found = self.prune_by_statistics(stores, statistics, &probe).await;
+                }
+                if let Some(found) = found {
                     own.retain(|at| found.contains(at));
                 }
             }
@@ -150,5 +172,34 @@ impl<'q> Sieve<'q> {
             found.extend(batch.column(0).as_primitive_opt::<UInt64Type>()?.values().iter().copied());
         }
         Some(found)
+    }
+
+    /// Returns the files whose statistics allow a row that meets the probe's predicate, or `None` if they cannot decide it.
+    async fn prune_by_statistics(&self, stores: &Stores, statistics: &LogStatistics<'_>, probe: &str) -> Option<BTreeSet<u64>> {
+        // Plan the probe over an empty table, to get the predicate with the same coercions that the query will have.
+        let mut fields = planning_schema(&statistics.columns()).fields().to_vec();
+        fields.push(Arc::new(Field::new(FILE, DataType::UInt64, false)));
+        let schema = Arc::new(Schema::new(fields));
+        let provider: Arc<dyn TableProvider> = Arc::new(MemTable::try_new(Arc::clone(&schema), vec![Vec::new()]).ok()?);
+        let table = [TableShape { name: self.name.to_owned(), schema, provider: Some(provider) }];
+        let session = stores.session(self.question.now_ns);
+        let query = sql::plan(&session, &table, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
+        let plan = session.state().optimize(&query.plan).ok()?;
+        let mut node = &plan;
+        let filter = loop {
+            match node {
+                LogicalPlan::Filter(filter) if matches!(*filter.input, LogicalPlan::TableScan(_)) => break filter,
+                other => node = *other.inputs().first()?,
+            }
+        };
+        // Pruning applies a cast to the bounds, which is wrong for a cast that does not preserve the order.
+        if filter.predicate.exists(|expr| Ok(matches!(expr, Expr::Cast(_) | Expr::TryCast(_)))).ok()? {
+            return None;
+        }
+        let columns = filter.input.schema();
+        let predicate = session.create_physical_expr(filter.predicate.clone(), columns).ok()?;
+        let pruning = PruningPredicateBuilder::new().with_file_schema(Arc::clone(columns.inner())).try_build(predicate).ok()?;
+        let may_match = pruning.prune(statistics).ok()?;
+        Some((0..).zip(may_match).filter_map(|(file, may_match)| may_match.then_some(file)).collect())
     }
 }

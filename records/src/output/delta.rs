@@ -1,13 +1,12 @@
-//! Rows that become a version of a Delta table: all of it appears with one commit, and what it replaces stays in the table's
-//! history. Files of a run that did not come so far are no part of the table; Delta's own cleaning removes them.
+//! Results that become one version of a Delta table. They appear with a single commit, and the rows that they replace stay in the
+//! table's history. A run that fails removes its files; those of a killed run are not part of the table, and VACUUM removes them.
 
-use std::sync::Arc;
-
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::SchemaRef;
+use sheaf_dataflow::delta::DeltaLayout;
 use sheaf_dataflow::delta::write::{self, Added, Addition};
 use sheaf_dataflow::stores::Stores;
-use sheaf_job::Mode;
 
+use super::objects::remove_folders;
 use super::{Target, not_replaced, refused};
 use crate::fault::Fault;
 
@@ -17,18 +16,22 @@ pub struct Version {
     stores: Stores,
     place: String,
     target: Target,
-    /// Columns of the rows, once they are known.
-    rows: SchemaRef,
+    /// The layout of the files, once the schema of the rows is known.
+    layout: Option<Box<DeltaLayout>>,
 }
 
 /// What the name of a run's folder begins with.
 const RUN: &str = "run-";
 
-/// A table may be made where nothing is but what killed runs have left; one that is there takes rows as it is.
+fn addition(target: &Target) -> Addition {
+    Addition { run: target.token.clone(), writer: target.writer.clone(), mode: target.mode }
+}
+
+/// Checks that an existing table may be written, or that the folder of a new one holds only the files of killed runs.
 pub(super) async fn check(stores: &Stores, target: &Target) -> Result<(), Fault> {
     let place = stores.canonical(&target.to).map_err(refused)?;
     if write::is_table(stores, &place).await? {
-        return Ok(());
+        return Ok(write::check(stores, &place, addition(target)).await?);
     }
     let there = stores.list(&place).await?;
     let mut names = there.iter().filter_map(|file| file.strip_prefix(&place)).map(|name| name.trim_start_matches('/'));
@@ -38,11 +41,16 @@ pub(super) async fn check(stores: &Stores, target: &Target) -> Result<(), Fault>
     }
 }
 
+pub(super) async fn check_columns(stores: &Stores, target: &Target, columns: SchemaRef, is_complete: bool) -> Result<(), Fault> {
+    let place = stores.canonical(&target.to).map_err(refused)?;
+    match is_complete {
+        true => Ok(write::layout(stores, &place, columns).await.map(drop)?),
+        false => Ok(write::check_columns(stores, &place, columns).await?),
+    }
+}
+
 pub(super) async fn written(stores: &Stores, target: &Target) -> Result<Option<(String, u64)>, Fault> {
     let place = stores.canonical(&target.to).map_err(refused)?;
-    if !write::is_table(stores, &place).await? {
-        return Ok(None);
-    }
     Ok(write::rows_of(stores, &place, &target.token).await?.map(|rows| (place, rows)))
 }
 
@@ -50,13 +58,14 @@ impl Version {
     pub(super) async fn open(stores: &Stores, target: &Target) -> Result<Self, Fault> {
         check(stores, target).await?;
         let place = stores.canonical(&target.to).map_err(refused)?;
-        Ok(Self { stores: stores.clone(), place, target: target.clone(), rows: Arc::new(Schema::empty()) })
+        Ok(Self { stores: stores.clone(), place, target: target.clone(), layout: None })
     }
 
-    /// Refuses rows that do not fit the table.
-    pub(super) async fn check(&mut self, rows: SchemaRef) -> Result<(), Fault> {
-        self.rows = Arc::clone(&rows);
-        Ok(write::check(&self.stores, &self.place, rows).await?)
+    /// Returns the layout of the files, or rejects rows that do not fit the table.
+    pub(super) async fn plan_layout(&mut self, rows: SchemaRef) -> Result<DeltaLayout, Fault> {
+        let layout = write::layout(&self.stores, &self.place, rows).await?;
+        self.layout = Some(Box::new(layout.clone()));
+        Ok(layout)
     }
 
     /// Name of the run's folder in the table's.
@@ -68,13 +77,21 @@ impl Version {
         format!("{}/{}", self.place, self.folder())
     }
 
-    pub(super) async fn commit(self, files: Vec<(String, u64)>) -> Result<String, Fault> {
+    pub(super) async fn commit(mut self, files: Vec<(String, u64)>) -> Result<String, Fault> {
         let folder = self.folder();
         let files = files.into_iter().map(|(name, rows)| Added { path: format!("{folder}/{name}"), rows }).collect();
-        let addition =
-            Addition { run: self.target.token.clone(), replaces: self.target.mode == Mode::Overwrite, columns: self.rows };
-        write::add(&self.stores, &self.place, addition, files).await?;
-        Ok(self.place)
+        let layout =
+            self.layout.take().ok_or_else(|| Fault::internal("the files of a Delta table were written without a layout"))?;
+        match write::add(&self.stores, &self.place, addition(&self.target), *layout, files).await {
+            Ok(()) => Ok(self.place),
+            Err(error) => {
+                // After any other error the commit may have succeeded, and then the table needs the files.
+                if error.is_job() {
+                    self.discard().await;
+                }
+                Err(error.into())
+            }
+        }
     }
 
     pub(super) async fn discard(self) {
@@ -82,5 +99,6 @@ impl Version {
         if let Err(error) = self.stores.delete_folder(&staging).await {
             tracing::warn!(folder = staging, %error, "files of a version that was not written are left");
         }
+        remove_folders(&self.stores, &staging);
     }
 }

@@ -77,15 +77,15 @@ impl Objects {
     pub(super) async fn commit(self, rows: u64, files: Vec<String>) -> Result<String, Fault> {
         finish_all(&self.stores, &self.place).await?;
         let named = |file: &String| match self.target.mode {
-            Mode::Overwrite => file.clone(),
             // Beside files of other runs.
             Mode::Append => file.replacen("part-", &format!("part-{}-", self.target.token), 1),
+            _ => file.clone(),
         };
         let moves: Vec<_> = files.iter().map(|file| (file.clone(), named(file))).collect();
         let files: Vec<String> = moves.iter().map(|(_, name)| name.clone()).collect();
         let replaced = match self.target.mode {
-            Mode::Overwrite => before(&self.stores, &self.place, &self.target.writer).await?,
             Mode::Append => Vec::new(),
+            _ => before(&self.stores, &self.place, &self.target.writer).await?,
         };
         let replaced = replaced.into_iter().filter(|old| !files.contains(old)).collect();
         let written = Marker { writer: self.target.writer.clone(), token: self.target.token.clone(), rows, files };
@@ -106,8 +106,8 @@ impl Objects {
 
 fn marker_name(target: &Target) -> String {
     match target.mode {
-        Mode::Overwrite => MARKER.to_owned(),
         Mode::Append => format!("_sheaf-{}.json", target.token),
+        _ => MARKER.to_owned(),
     }
 }
 
@@ -185,7 +185,7 @@ async fn put(stores: &Stores, from: String, to: String) -> Result<(), DataError>
 }
 
 /// Folders exist by themselves on this machine alone; those that hold something stay.
-fn remove_folders(stores: &Stores, staging: &str) {
+pub(super) fn remove_folders(stores: &Stores, staging: &str) {
     let Ok(folder) = stores.folder(staging) else { return };
     for folder in folder.ancestors().take(2) {
         // Somebody else may write below it, or have removed it.

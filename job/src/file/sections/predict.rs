@@ -20,7 +20,7 @@ const PREDICT: Grammar = Grammar {
         ("output", "write `to`"),
         ("path", "write `to`"),
         ("append", "write `mode: append`"),
-        ("overwrite", "write `mode: overwrite`, which is what happens without it"),
+        ("overwrite", "write `mode: overwrite`"),
         ("input", "write `tables: {name: path}`; `from` picks a table or view"),
         ("table", "write `from`"),
         ("view", "write `from`"),
@@ -287,8 +287,8 @@ pub fn write_schema() -> Value {
 }
 
 fn mode_schema() -> Value {
-    let description =
-        "overwrite: rows that the same job wrote there are replaced; append: the new ones stand beside what is there";
+    let description = "By default, rows that the same job wrote are replaced. overwrite: also replace the rows of other writers \
+                       in a Delta table; append: keep all existing rows";
     json!({"enum": Mode::ALL.map(|(name, _)| name), "description": description})
 }
 

@@ -1,0 +1,91 @@
+//! Checks at planning that the Delta tables a job writes can take its columns.
+//!
+//! Some columns are only known after fitting: the features, and the probabilities of a multiclass model. The driver checks those
+//! before it writes the first row.
+
+use std::sync::Arc;
+
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use sheaf_job::{Details, Job, JobError, PredictSection};
+use sheaf_learn::model::Task;
+use sheaf_records::artifact::Artifact;
+use sheaf_records::fault::Fault;
+use sheaf_records::order::{Existing, of_section, writer};
+use sheaf_records::output::Target;
+
+use super::{Plan, Sources, task_of};
+
+/// Checks every output of a planned job.
+pub async fn check(sources: &Sources<'_>, job: &Job, plan: &Plan, now_ns: i64) -> Result<(), Fault> {
+    let job = plan.existing.as_ref().map_or(job, |existing| &existing.job);
+    let stage = |to: &String, section: &str| Target {
+        to: to.clone(),
+        mode: job.write.mode,
+        format: job.write.format,
+        writer: writer(job, section),
+        token: String::new(),
+    };
+    let mut outputs = Vec::new();
+    if let Some(to) = &job.write.prepared {
+        outputs.push(("write.prepared", stage(to, "prepared"), (Arc::clone(&plan.prepared_schema), true)));
+    }
+    if let Some(to) = &job.write.features {
+        let roles = [&job.columns.target, &job.columns.weight, &job.columns.offset].into_iter().flatten();
+        let carried = select(&plan.prepared_schema, job.columns.key.iter().chain(roles));
+        outputs.push(("write.features", stage(to, "features"), (Arc::new(Schema::new(carried)), false)));
+    }
+    if let (Some(section), Some(rows)) = (&job.predict, &plan.scored_schema) {
+        let target = Target { mode: section.mode, format: section.format, ..stage(&section.to, "predict") };
+        if target.is_delta_table(sources.stores).await? {
+            let columns = match &plan.existing {
+                Some(existing) => (columns_of_existing_model(sources, existing, section, rows, now_ns).await?, true),
+                None => columns_before_training(job, section, rows),
+            };
+            outputs.push(("predict.to", target, columns));
+        }
+    }
+    let mut errors = Vec::new();
+    for (path, target, (columns, is_complete)) in outputs {
+        match target.check_columns(sources.stores, columns, is_complete).await {
+            Ok(()) => {}
+            Err(fault) if fault.errors.is_empty() => return Err(fault),
+            Err(fault) => errors.extend(fault.errors.into_iter().map(|error| JobError { path: path.to_owned(), ..error })),
+        }
+    }
+    if errors.is_empty() { Ok(()) } else { Err(Fault::job(errors)) }
+}
+
+async fn columns_of_existing_model(
+    sources: &Sources<'_>,
+    existing: &Existing,
+    section: &PredictSection,
+    rows: &SchemaRef,
+    now_ns: i64,
+) -> Result<SchemaRef, Fault> {
+    let artifact = Artifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
+    let order = of_section(&existing.job, section, existing.model.clone())?;
+    let session = sources.stores.session(now_ns);
+    Ok(sheaf_score::rows(artifact, &order, None, rows).compile(Arc::clone(rows), &session)?.schema())
+}
+
+/// Returns the columns that the job's model will write, as far as they are known before training, and whether these are all.
+fn columns_before_training(job: &Job, section: &PredictSection, rows: &Schema) -> (SchemaRef, bool) {
+    // The type of a predicted class is decided when the target is fitted.
+    let (outputs, is_complete) = match job.train.as_ref().map(task_of) {
+        Some(Task::Regression | Task::Ranking) => (vec![("prediction", DataType::Float64)], true),
+        Some(Task::Binary) => (vec![("prediction", DataType::Null), ("probability", DataType::Float64)], true),
+        Some(Task::Multiclass) => (vec![("prediction", DataType::Null)], false),
+        Some(Task::Anomaly) => (vec![("prediction", DataType::Float64)], false),
+        Some(Task::Cluster) => (vec![("cluster", DataType::Int32), ("distance", DataType::Float64)], true),
+        None => (Vec::new(), false),
+    };
+    let mut fields = select(rows, job.columns.key.iter().chain(&section.keep));
+    fields.extend(outputs.into_iter().map(|(name, data_type)| Field::new(name, data_type, true)));
+    (Arc::new(Schema::new(fields)), is_complete && section.details == Details::default())
+}
+
+/// Returns the named columns that the rows have, each once.
+fn select<'n>(rows: &Schema, names: impl Iterator<Item = &'n String>) -> Vec<Field> {
+    let names: Vec<&String> = names.collect();
+    rows.fields().iter().filter(|field| names.contains(&field.name())).map(|field| Field::clone(field)).collect()
+}

@@ -1,0 +1,47 @@
+//! Checkpoints of the Delta log. With them, opening a table reads a bounded number of log files however long its history is.
+
+use std::num::NonZero;
+use std::sync::Arc;
+
+use delta_kernel::actions::Protocol;
+use delta_kernel::table_configuration::TableConfiguration;
+use delta_kernel::table_features::{Operation, TableFeature};
+use delta_kernel::{KernelResult, Snapshot, SnapshotRef};
+
+use super::engine::Reading;
+use super::features::SUPPORTED_IF_UNUSED;
+
+/// Commits between two checkpoints if the table does not set `delta.checkpointInterval`. Spark has the same default.
+const DEFAULT_INTERVAL: u64 = 10;
+
+/// Returns whether the commit that follows a snapshot should get a checkpoint.
+pub(super) fn is_due_after(snapshot: &Snapshot) -> bool {
+    let interval = snapshot.table_properties().checkpoint_interval.map_or(DEFAULT_INTERVAL, NonZero::get);
+    (snapshot.version() + 1).saturating_sub(snapshot.log_segment().checkpoint_version.unwrap_or(0)) >= interval
+}
+
+/// Writes a checkpoint of a snapshot, and `_last_checkpoint`. It blocks.
+pub(super) fn write(snapshot: SnapshotRef, reading: &Reading) -> KernelResult<()> {
+    without_unused_features(snapshot)?.checkpoint(reading, None).map(drop)
+}
+
+/// Returns the snapshot under a protocol that the kernel agrees to write.
+///
+/// The kernel rejects writer versions 3 to 6 because they allow constraints and generated columns, which do not affect a
+/// checkpoint. It copies the actions of a checkpoint from the log, so the checkpoint still contains the table's real protocol.
+fn without_unused_features(snapshot: SnapshotRef) -> KernelResult<SnapshotRef> {
+    let table = snapshot.table_configuration();
+    if table.ensure_operation_supported(Operation::Write).is_ok() {
+        return Ok(snapshot);
+    }
+    let mut readers = table.protocol().reader_features().unwrap_or_default().to_vec();
+    if table.is_feature_supported(&TableFeature::ColumnMapping) && !readers.contains(&TableFeature::ColumnMapping) {
+        readers.push(TableFeature::ColumnMapping);
+    }
+    let mut writers = table.protocol().writer_features().unwrap_or_default().to_vec();
+    writers.retain(|feature| !SUPPORTED_IF_UNUSED.contains(&feature.to_string().as_str()) && !readers.contains(feature));
+    writers.extend(readers.iter().cloned());
+    let protocol = Protocol::try_new(3, 7, Some(readers), Some(writers))?;
+    let table = TableConfiguration::try_new(table.metadata().clone(), protocol, table.table_root().clone(), table.version())?;
+    Ok(Arc::new(Snapshot::new(snapshot.log_segment().clone(), table)?))
+}

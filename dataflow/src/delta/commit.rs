@@ -1,0 +1,176 @@
+//! The actions of one commit to the Delta log.
+//!
+//! Sheaf builds them itself because the kernel's transactions reject writer versions 3 to 6 and every overwrite of a table with a
+//! change data feed, cannot tag files, and create tables with protocol 3/7 only. A commit only adds and removes whole files, so a
+//! change data feed needs no change files: readers derive the inserts and deletes from the `add` and `remove` actions.
+
+use chrono::Utc;
+use delta_kernel::table_features::TableFeature;
+use delta_kernel::{KernelResult, Snapshot};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use sheaf_job::Mode;
+
+use super::engine::Reading;
+use super::layout::DeltaLayout;
+use super::log::{File, WRITER_TAG};
+use super::parts::Values;
+use super::write::Addition;
+
+/// The `engineInfo` of commits.
+const ENGINE: &str = concat!("sheaf/", env!("CARGO_PKG_VERSION"));
+
+/// The metadata domain that stores the highest row id of a table with row tracking.
+const ROW_TRACKING_DOMAIN: &str = "delta.rowTracking";
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RowTrackingDomain {
+    row_id_high_water_mark: i64,
+}
+
+/// A data file that a commit adds.
+#[derive(Debug)]
+pub(super) struct NewFile {
+    /// Path below the table's folder.
+    pub(super) path: String,
+    pub(super) partition_values: Values,
+    pub(super) size: u64,
+    pub(super) modified_ms: i64,
+    pub(super) rows: u64,
+    /// Statistics as JSON text.
+    pub(super) statistics: String,
+}
+
+/// Files that wait to be committed.
+#[derive(Debug)]
+pub(super) struct PendingCommit {
+    pub(super) addition: Addition,
+    /// The layout that the files were written with.
+    pub(super) layout: DeltaLayout,
+    pub(super) files: Vec<NewFile>,
+}
+
+/// Returns the transaction id of a run. The transaction's version is the number of rows that the run wrote.
+pub(super) fn transaction_id(run: &str) -> String {
+    format!("sheaf-{run}")
+}
+
+impl PendingCommit {
+    /// Returns the actions that create the table at `location`. It uses no feature, so it gets the lowest protocol.
+    pub(super) fn create_actions(&self, location: &str) -> KernelResult<Vec<Value>> {
+        let now = Utc::now().timestamp_millis();
+        let metadata = json!({
+            "id": table_id(&format!("{location} {} {now}", self.addition.run)),
+            "format": {"provider": "parquet", "options": {}},
+            "schemaString": serde_json::to_string(&self.layout.schema)?,
+            "partitionColumns": [],
+            "configuration": {},
+            "createdTime": now,
+        });
+        let mut actions = vec![
+            json!({"commitInfo": self.commit_info("CREATE TABLE", now)}),
+            json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 1}}),
+            json!({"metaData": metadata}),
+            self.transaction(now),
+        ];
+        actions.extend(self.files.iter().map(|file| json!({"add": self.add(file)})));
+        Ok(actions)
+    }
+
+    /// Returns the actions of the version that follows a snapshot. It blocks.
+    pub(super) fn update_actions(&self, snapshot: &Snapshot, reading: &Reading, removed: &[File]) -> KernelResult<Vec<Value>> {
+        let (table, now) = (snapshot.table_configuration(), Utc::now().timestamp_millis());
+        let mut info = self.commit_info("WRITE", now);
+        info["readVersion"] = json!(snapshot.version());
+        if let Some(previous) = snapshot.get_in_commit_timestamp(reading)? {
+            info["inCommitTimestamp"] = json!(now.max(previous + 1));
+        }
+        if table.is_feature_enabled(&TableFeature::RowTracking) {
+            // No row is copied or updated, so every row keeps its id.
+            info["tags"] = json!({"delta.rowTracking.preserved": "true"});
+        }
+        // With in-commit timestamps, `commitInfo` must be the first action.
+        let mut actions = vec![json!({"commitInfo": info}), self.transaction(now)];
+        actions.extend(removed.iter().map(|file| json!({"remove": self.remove(file, now)})));
+        let mut adds: Vec<Value> = self.files.iter().map(|file| self.add(file)).collect();
+        let is_suspended = snapshot.table_properties().row_tracking_suspended == Some(true);
+        if table.is_feature_supported(&TableFeature::RowTracking) && !is_suspended {
+            actions.push(self.assign_row_ids(&mut adds, snapshot, reading)?);
+        }
+        actions.extend(adds.into_iter().map(|add| json!({"add": add})));
+        Ok(actions)
+    }
+
+    /// Gives each `add` action its range of row ids, and returns the action that raises the high-water mark.
+    fn assign_row_ids(&self, adds: &mut [Value], snapshot: &Snapshot, reading: &Reading) -> KernelResult<Value> {
+        let mut domain = match snapshot.get_domain_metadata_internal(ROW_TRACKING_DOMAIN, reading)? {
+            Some(text) => serde_json::from_str(&text)?,
+            None => RowTrackingDomain { row_id_high_water_mark: -1 },
+        };
+        for (add, file) in adds.iter_mut().zip(&self.files) {
+            add["baseRowId"] = json!(domain.row_id_high_water_mark + 1);
+            add["defaultRowCommitVersion"] = json!(snapshot.version() + 1);
+            domain.row_id_high_water_mark = domain.row_id_high_water_mark.saturating_add_unsigned(file.rows);
+        }
+        let configuration = serde_json::to_string(&domain)?;
+        Ok(json!({"domainMetadata": {"domain": ROW_TRACKING_DOMAIN, "configuration": configuration, "removed": false}}))
+    }
+
+    fn commit_info(&self, operation: &str, now: i64) -> Value {
+        let is_append = self.addition.mode == Mode::Append;
+        json!({
+            "timestamp": now,
+            "operation": operation,
+            "operationParameters": {"mode": if is_append { "Append" } else { "Overwrite" }},
+            "isBlindAppend": is_append,
+            "engineInfo": ENGINE,
+        })
+    }
+
+    fn transaction(&self, now: i64) -> Value {
+        let rows: u64 = self.files.iter().map(|file| file.rows).sum();
+        json!({"txn": {"appId": transaction_id(&self.addition.run), "version": rows, "lastUpdated": now}})
+    }
+
+    fn add(&self, file: &NewFile) -> Value {
+        json!({
+            "path": file.path,
+            "partitionValues": file.partition_values,
+            "size": file.size,
+            "modificationTime": file.modified_ms,
+            "dataChange": true,
+            "stats": file.statistics,
+            "tags": {WRITER_TAG: self.addition.writer},
+        })
+    }
+
+    fn remove(&self, file: &File, now: i64) -> Value {
+        let value = |name: String| (name.clone(), file.values.get(&name).cloned().flatten());
+        let values: Values = self.layout.physical_partition_columns().into_iter().map(value).collect();
+        let mut remove = json!({
+            "path": file.path,
+            "deletionTimestamp": now,
+            "dataChange": true,
+            "extendedFileMetadata": true,
+            "partitionValues": values,
+            "size": file.size,
+        });
+        // A file is identified by its path together with its deletion vector.
+        if let Some(deleted) = &file.deleted {
+            remove["deletionVector"] = deleted.descriptor.clone();
+        }
+        if let Some((base_row_id, version)) = file.row_tracking {
+            remove["baseRowId"] = json!(base_row_id);
+            remove["defaultRowCommitVersion"] = json!(version);
+        }
+        remove
+    }
+}
+
+/// Derives a UUID from a text that is unique to the new table.
+fn table_id(seed: &str) -> String {
+    let hex: String = Sha256::digest(seed.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[12..15], &hex[15..18], &hex[18..30])
+}

@@ -1,0 +1,87 @@
+//! Delta table features: which ones a write can honour, and the error that names the others.
+//!
+//! A protocol version or a feature list only says what a table may use. Writer version 4, for example, allows CHECK constraints,
+//! but a table without any can be written by a writer that does not evaluate them. The kernel rejects such a table outright, so
+//! this module looks at what the table actually uses.
+
+use delta_kernel::Snapshot;
+use delta_kernel::schema::{DataType, StructField};
+use sheaf_job::JobError;
+
+/// The newest writer version of the protocol.
+const MAX_WRITER_VERSION: i32 = 7;
+
+/// Writer features that a write honours, or that put no requirement on a writer that only adds and removes whole files.
+const SUPPORTED: [&str; 19] = [
+    "allowColumnDefaults",
+    "appendOnly",
+    "changeDataFeed",
+    "clustering",
+    "columnMapping",
+    "deletionVectors",
+    "domainMetadata",
+    "inCommitTimestamp",
+    "materializePartitionColumns",
+    "rowTracking",
+    "timestampNtz",
+    "typeWidening",
+    "typeWidening-preview",
+    "v2Checkpoint",
+    "vacuumProtocolCheck",
+    "variantShredding",
+    "variantShredding-preview",
+    "variantType",
+    "variantType-preview",
+];
+
+/// Writer features that are accepted as long as no column and no constraint uses them.
+pub(super) const SUPPORTED_IF_UNUSED: [&str; 4] = ["checkConstraints", "generatedColumns", "identityColumns", "invariants"];
+
+/// Column metadata keys, each with the feature that it belongs to and a description of the column.
+const COLUMN_FEATURES: [(&str, &str, &str); 3] = [
+    ("delta.generationExpression", "generatedColumns", "is a generated column"),
+    ("delta.identity.start", "identityColumns", "is an identity column"),
+    ("delta.invariants", "invariants", "has an invariant"),
+];
+
+/// Returns an error that names the first feature of the table that a write cannot honour.
+pub(super) fn check_writable(snapshot: &Snapshot) -> Result<(), JobError> {
+    let configuration = snapshot.table_configuration();
+    let version = configuration.protocol().min_writer_version();
+    if version > MAX_WRITER_VERSION {
+        return Err(unsupported(&format!("writer version {version}")));
+    }
+    for feature in configuration.protocol().writer_features().unwrap_or_default() {
+        let name = feature.to_string();
+        if !SUPPORTED.contains(&name.as_str()) && !SUPPORTED_IF_UNUSED.contains(&name.as_str()) {
+            return Err(unsupported(&format!("the feature `{name}`")));
+        }
+    }
+    let properties = configuration.metadata().configuration().iter();
+    let constraints = properties.filter_map(|(key, condition)| Some((key.strip_prefix("delta.constraints.")?, condition)));
+    if let Some((name, condition)) = constraints.min() {
+        return Err(unsupported(&format!("the feature `checkConstraints` (constraint `{name}`: {condition})")));
+    }
+    snapshot.schema().fields().try_for_each(check_column)
+}
+
+fn check_column(column: &StructField) -> Result<(), JobError> {
+    match COLUMN_FEATURES.iter().find(|(key, _, _)| column.metadata.contains_key(*key)) {
+        Some((_, feature, what)) => Err(unsupported(&format!("the feature `{feature}` (column `{}` {what})", column.name()))),
+        None => check_nested_columns(column.data_type()),
+    }
+}
+
+fn check_nested_columns(data_type: &DataType) -> Result<(), JobError> {
+    match data_type {
+        DataType::Struct(fields) => fields.fields().try_for_each(check_column),
+        DataType::Array(array) => check_nested_columns(&array.element_type),
+        DataType::Map(map) => check_nested_columns(&map.key_type).and_then(|()| check_nested_columns(&map.value_type)),
+        _ => Ok(()),
+    }
+}
+
+fn unsupported(what: &str) -> JobError {
+    JobError::at("", format!("this Delta table uses {what}, which is not supported for writing"))
+        .hint("write to another table or folder, and copy the rows from there with a tool that supports it")
+}

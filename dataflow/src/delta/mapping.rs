@@ -1,0 +1,72 @@
+//! Column mapping when reading: which column of a data file is which column of the Delta table.
+//!
+//! A file's columns are matched by physical name, or by Parquet field id in `id` mode. Their names mean nothing else: a dropped
+//! column stays in old files, possibly under the name that another column has today.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use super::log::{Column, Log};
+use crate::parquet_file::ParquetFile;
+use crate::types::ColumnSpec;
+
+/// Finds the table's columns in its data files.
+pub(crate) struct ColumnMapper<'l> {
+    by_physical_name: HashMap<&'l str, &'l Column>,
+    /// Empty unless the table is in `id` mode.
+    by_id: HashMap<i64, &'l Column>,
+    logical_names: BTreeSet<&'l str>,
+}
+
+/// How the columns of one data file relate to those of the table.
+#[derive(Debug, Default)]
+pub(crate) struct FileMapping {
+    /// Logical names by names in the file, where they differ.
+    pub(super) renamed: BTreeMap<String, String>,
+    /// Columns of the file that are not the table's column of the same name, and must not be read as it.
+    pub(super) hidden: BTreeSet<String>,
+}
+
+impl FileMapping {
+    /// Returns whether matching the file's columns by name gives the right result.
+    pub(crate) fn is_identity(&self) -> bool {
+        self.renamed.is_empty() && self.hidden.is_empty()
+    }
+}
+
+impl<'l> ColumnMapper<'l> {
+    pub(crate) fn new(log: &'l Log) -> Self {
+        Self {
+            by_physical_name: log.columns.iter().map(|column| (column.stored.as_str(), column)).collect(),
+            by_id: log.columns.iter().filter_map(|column| Some((column.field_id?, column))).collect(),
+            logical_names: log.columns.iter().map(|column| column.spec.name.as_str()).collect(),
+        }
+    }
+
+    /// Maps the columns of a file, or explains why they cannot be identified.
+    pub(crate) fn map(&self, file: &ParquetFile) -> Result<FileMapping, &'static str> {
+        let fields = file.metadata().file_metadata().schema_descr().root_schema().get_fields();
+        let infos = fields.iter().map(|field| field.get_basic_info());
+        let ids: Vec<Option<i64>> = infos.map(|info| info.has_id().then(|| info.id().into())).collect();
+        let (names, is_id_mode) = (file.names(), !self.by_id.is_empty());
+        let uses_ids = is_id_mode && ids.iter().any(Option::is_some);
+        // A file without any field id is matched by physical names, as the Delta kernel does.
+        if is_id_mode && !uses_ids && !names.iter().any(|name| self.by_physical_name.contains_key(name.as_str())) {
+            return Err("the Delta table uses column mapping by id, but this file has no Parquet field ids; remove it from the \
+                        table and write its rows again");
+        }
+        let mut mapping = FileMapping::default();
+        for (name, id) in names.into_iter().zip(ids) {
+            let column = if uses_ids { id.and_then(|id| self.by_id.get(&id)) } else { self.by_physical_name.get(name.as_str()) };
+            match column.map(|column| &column.spec) {
+                Some(ColumnSpec { name: logical, .. }) if *logical != name => {
+                    mapping.renamed.insert(name, logical.clone());
+                }
+                None if self.logical_names.contains(name.as_str()) => {
+                    mapping.hidden.insert(name);
+                }
+                _ => {}
+            }
+        }
+        Ok(mapping)
+    }
+}
