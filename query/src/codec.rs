@@ -9,7 +9,9 @@ use datafusion::execution::TaskContext;
 use datafusion::logical_expr::{AggregateUDF, ScalarUDF, WindowUDF};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
-use datafusion_proto::physical_plan::{AsExecutionPlan, PhysicalExtensionCodec, PhysicalProtoConverterExtension};
+use datafusion_proto::physical_plan::{
+    AsExecutionPlan, PhysicalExtensionCodec, PhysicalPlanDecodeContext, PhysicalProtoConverterExtension,
+};
 use datafusion_proto::protobuf::PhysicalPlanNode;
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::functions::kept::{self, Kept};
@@ -18,6 +20,7 @@ use sheaf_dataflow::scan::rows::{arrived, carried};
 use sheaf_job::Format;
 
 use super::bucket::{BucketExec, Buckets};
+use super::deep_plans::PieceConverter;
 use super::shards::{ShardsExec, Writing};
 use super::travel;
 
@@ -56,6 +59,27 @@ impl Codec {
     pub(super) fn checking(session: &SessionContext) -> Self {
         Self { reading: Some(session.task_ctx()), ..Self::default() }
     }
+
+    /// Encodes the root of a stage, after checking that its inputs survive the round trip.
+    fn encode_stage(
+        &self,
+        root: Arc<dyn ExecutionPlan>,
+        buf: &mut Vec<u8>,
+        converter: &dyn PhysicalProtoConverterExtension,
+        context: &TaskContext,
+    ) -> Result<()> {
+        let pieces = PieceConverter::default();
+        let mut inputs = Vec::new();
+        for input in root.children() {
+            let sent = pieces.execution_plan_to_proto(input, self)?;
+            travel::same(input, &pieces.proto_to_execution_plan(&sent, &PhysicalPlanDecodeContext::new(context, self))?)?;
+            inputs.push(sent);
+        }
+        let mut payload = Vec::new();
+        self.inner.try_encode(root, &mut payload, converter)?;
+        buf.extend(pieces.stage_payload(payload, inputs));
+        Ok(())
+    }
 }
 
 impl PhysicalExtensionCodec for Codec {
@@ -71,7 +95,8 @@ impl PhysicalExtensionCodec for Codec {
         let node: Node = serde_json::from_slice(line).map_err(|e| DataFusionError::External(Box::new(e)))?;
         if let Node::Rows(format) = node {
             let carrier = PhysicalPlanNode::try_decode(&behind[1.min(behind.len())..])?;
-            return arrived(carrier.try_into_physical_plan(ctx, self)?.as_ref(), format);
+            let scan = converter.proto_to_execution_plan(&carrier, &PhysicalPlanDecodeContext::new(ctx, self))?;
+            return arrived(scan.as_ref(), format);
         }
         if let Node::InTurn = node {
             return Ok(Arc::new(UnionInTurnExec::try_new(inputs.to_vec())?));
@@ -109,13 +134,13 @@ impl PhysicalExtensionCodec for Codec {
             buf.extend_from_slice(MARK);
             serde_json::to_writer(&mut *buf, &Node::Rows(format)).map_err(|e| DataFusionError::External(Box::new(e)))?;
             buf.push(BEHIND);
-            return PhysicalPlanNode::try_from_physical_plan(carrier, self)?.try_encode(buf);
+            return converter.execution_plan_to_proto(&carrier, self)?.try_encode(buf);
         } else {
             let stage = node.is::<ShuffleWriterExec>() || node.is::<SortShuffleWriterExec>();
-            if let Some(context) = self.reading.as_ref().filter(|_| stage) {
-                node.children().into_iter().try_for_each(|plan| travel::check(plan, self, context))?;
-            }
-            return self.inner.try_encode(node, buf, converter);
+            return match self.reading.as_ref().filter(|_| stage) {
+                Some(context) => self.encode_stage(node, buf, converter, context),
+                None => self.inner.try_encode(node, buf, converter),
+            };
         };
         buf.extend_from_slice(MARK);
         serde_json::to_writer(buf, &ours).map_err(|e| DataFusionError::External(Box::new(e)))

@@ -20,7 +20,7 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::SessionConfig;
-use datafusion_proto::protobuf::{LogicalPlanNode, PhysicalPlanNode};
+use datafusion_proto::protobuf::LogicalPlanNode;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tonic::body::Body;
@@ -29,6 +29,7 @@ use tonic::service::Routes;
 
 use super::codec::Codec;
 use super::config::{self, MAX_MESSAGE_BYTES};
+use super::deep_plans::StageMessage;
 use super::depot::Depot;
 use super::leftovers;
 use super::neighbours::Neighbours;
@@ -137,7 +138,7 @@ impl QueryExecutor {
         let scheduler = SchedulerGrpcClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let codec: BallistaCodec<LogicalPlanNode, PhysicalPlanNode> =
+        let codec: BallistaCodec<LogicalPlanNode, StageMessage> =
             BallistaCodec::new(Arc::new(BallistaLogicalExtensionCodec::default()), Arc::new(Codec::default()));
         let wake = Some(Arc::clone(&self.inner.wake));
         let ended =

@@ -8,6 +8,7 @@
 //! | `joins.rs` | which joins hash and which sort |
 //! | `exchanged.rs` | what planners may not take for known above an exchange |
 //! | `codec.rs`, `travel.rs` | our nodes on the wire, and whether every plan arrives as it was |
+//! | `deep_plans.rs` | stages that are nested too deeply for one protobuf message |
 //! | `scheduler.rs`, `gate.rs` | the coordinator's side: members, queries, tasks of lost workers |
 //! | `executor.rs`, `stage.rs`, `polite.rs` | a worker's side: polling, memory, cancelling |
 //! | `neighbours.rs`, `relay.rs`, `depot.rs` | rows of other workers: of this machine, over the network, and their copies for when a worker is gone |
@@ -28,6 +29,7 @@ mod blocks;
 mod bucket;
 mod codec;
 mod config;
+mod deep_plans;
 mod depot;
 mod exchanged;
 mod executor;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use arrow::datatypes::Field;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result};
-use datafusion::execution::TaskContext;
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal, TryCastExpr};
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, StandardWindowExpr, WindowExpr};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
@@ -17,20 +16,12 @@ use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMer
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, WindowUDFExpr};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, displayable};
-use datafusion_proto::physical_plan::{AsExecutionPlan, PhysicalExtensionCodec};
-use datafusion_proto::protobuf::PhysicalPlanNode;
 
 use sheaf_dataflow::functions::kept::Kept;
 use sheaf_dataflow::physical::WholeExec;
 
 /// An error that names the operator of which something would be lost on the way.
-pub(super) fn check(plan: &Arc<dyn ExecutionPlan>, codec: &dyn PhysicalExtensionCodec, context: &TaskContext) -> Result<()> {
-    let sent = PhysicalPlanNode::try_from_physical_plan(Arc::clone(plan), codec)?;
-    let came = sent.try_into_physical_plan(context, codec)?;
-    same(plan, &came)
-}
-
-fn same(planned: &Arc<dyn ExecutionPlan>, came: &Arc<dyn ExecutionPlan>) -> Result<()> {
+pub(super) fn same(planned: &Arc<dyn ExecutionPlan>, came: &Arc<dyn ExecutionPlan>) -> Result<()> {
     let (planned, came) = (core(planned), core(came));
     let operator = planned.name().to_owned();
     let lost = |what: &str, planned: &str, came: &str| {
