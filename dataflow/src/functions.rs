@@ -16,7 +16,9 @@ pub mod kept;
 pub mod known;
 mod mathematics;
 mod moments;
+pub(crate) mod null_fields;
 pub(crate) mod only_value;
+pub(crate) mod percentile;
 pub(crate) mod significance;
 mod tokens;
 
@@ -51,6 +53,7 @@ pub(crate) fn all(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(hash_random::HashRandom),
         ScalarUDF::from(in_range::TimeInRange),
         ScalarUDF::from(interval_length::IntervalLength),
+        ScalarUDF::from(null_fields::NullFields),
         ScalarUDF::from(only_value::OnlyValue),
     ];
     let moments = moments::all().map(ScalarUDF::from);

@@ -1,6 +1,8 @@
 //! The optimizer's rules, and what has to be held back of them: one splits an aggregate into sums of sums, of which each would
 //! be rounded; one pushes constant filters below aggregates over all rows. Filters are kept from estimates that go wrong.
 
+pub(crate) mod dependencies;
+
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
@@ -25,6 +27,7 @@ pub fn exact(rules: Rules) -> Rules {
         match rule.name() {
             name if name == held_back.name() => Arc::new(ExactBesideDistinct(SingleDistinctToGroupBy::new())),
             PUSHES_FILTERS => Arc::new(AboveTotals(rule)),
+            name if dependencies::CONSUMERS.contains(&name) => Arc::new(dependencies::WithTrueDependencies(rule)),
             _ => rule,
         }
     };
@@ -180,5 +183,6 @@ mod tests {
         let replaced = ours.iter().filter(|rule| format!("{rule:?}").starts_with("ExactBesideDistinct"));
         assert_eq!(replaced.count(), 1);
         assert!(ours.iter().any(|rule| format!("{rule:?}").starts_with("AboveTotals")));
+        assert!(dependencies::CONSUMERS.iter().all(|name| names(&usual).iter().any(|rule| rule == name)));
     }
 }

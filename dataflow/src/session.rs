@@ -46,6 +46,7 @@ impl Stores {
         }
         let ours = [functions::extremes::min(), functions::extremes::max(), functions::only_value::only_row()];
         let ours = ours.into_iter().chain([functions::ascending::array(), functions::ascending::string()]);
+        let ours = ours.chain([functions::percentile::percentile_cont()]);
         for function in functions::aggregates().into_iter().chain(ours).chain(functions::significance::all()) {
             context.register_udaf(Arc::unwrap_or_clone(function));
         }

@@ -20,7 +20,7 @@ use crate::features::FitError;
 use crate::features::kinds::{Type, cast_to, type_name};
 use crate::functions::CLOCK;
 use crate::operators;
-use crate::sql::expression_as_sql_has_it;
+use crate::sql::plan_expression;
 use crate::stores::{StoreOptions, Stores};
 use crate::types::UTC;
 
@@ -125,7 +125,7 @@ fn bind(
     let columns: Vec<(String, Type)> =
         schema.fields().iter().filter_map(|f| Some((f.name().clone(), Type::of(f.data_type())?))).collect();
     let df_schema = DFSchema::try_from(Arc::clone(schema)).map_err(|e| planning(path, sql, &e, &columns))?;
-    let parsed = session.parse_sql_expr(sql, &df_schema).and_then(|e| expression_as_sql_has_it(e, &df_schema));
+    let parsed = plan_expression(session, sql, &df_schema);
     let expr = parsed.map_err(|e| planning(path, sql, &e, &columns))?;
     let mut refused = None;
     expr.apply(|e| {

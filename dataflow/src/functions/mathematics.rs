@@ -18,7 +18,7 @@ type One = fn(&Float64Array) -> Float64Array;
 type Two = fn(&Float64Array, &Float64Array) -> Result<Float64Array, ArrowError>;
 
 /// All of them.
-pub(super) const FUNCTIONS: [Math; 21] = [
+pub(super) const FUNCTIONS: [Math; 23] = [
     one("acos", |x| unary(x, math::acos)),
     one("acosh", |x| unary(x, math::acosh)),
     one("asin", |x| unary(x, math::asin)),
@@ -31,10 +31,12 @@ pub(super) const FUNCTIONS: [Math; 21] = [
     one("cosh", |x| unary(x, math::cosh)),
     one("cot", |x| unary(x, math::cot)),
     one("exp", |x| unary(x, math::exp)),
+    one("expm1", |x| unary(x, math::expm1)),
     one("ln", |x| unary(x, math::ln)),
     // log(x) is to the base 10.
     Math { one: Some(|x| unary(x, math::log10)), ..two("log", |base, x| binary(base, x, math::log)) },
     one("log10", |x| unary(x, math::log10)),
+    one("log1p", |x| unary(x, math::log1p)),
     one("log2", |x| unary(x, math::log2)),
     Math { alias: Some("pow"), ..two("power", |x, y| binary(x, y, math::pow)) },
     one("sin", |x| unary(x, math::sin)),

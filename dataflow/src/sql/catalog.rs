@@ -17,6 +17,7 @@ use datafusion::prelude::SessionContext;
 use sheaf_job::JobError;
 
 use super::{Planned, TableShape, ViewText, message};
+use crate::optimizer::dependencies::TrueDependencyPlanner;
 
 /// A session state that sees some tables and views, and no others.
 pub(super) struct Scope {
@@ -72,7 +73,8 @@ fn state(session: &SessionContext, schema: Arc<MemorySchemaProvider>) -> QueryRe
     let (catalog, list) = (MemoryCatalogProvider::new(), MemoryCatalogProviderList::new());
     catalog.register_schema(&names.default_schema, schema)?;
     list.register_catalog(names.default_catalog, Arc::new(catalog));
-    Ok(SessionStateBuilder::new_from_existing(state).with_catalog_list(Arc::new(list)).build())
+    let builder = SessionStateBuilder::new_from_existing(state).with_catalog_list(Arc::new(list));
+    Ok(builder.with_relation_planners(vec![Arc::new(TrueDependencyPlanner)]).build())
 }
 
 /// What is known of the views planned so far, beside their plans.

@@ -4,7 +4,7 @@
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CaseWhen, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    ObjectName, ObjectNamePart, Value,
+    NullTreatment, ObjectName, ObjectNamePart, Value, WindowFrameBound, WindowSpec, WindowType,
 };
 
 /// Parts of a date that are functions elsewhere, by the name of the function.
@@ -25,10 +25,18 @@ const UNITS: &[&str] = &["year", "quarter", "month", "week", "day", "hour", "min
 
 /// Writes a call as it is here, if another system spells it so.
 pub(super) fn as_here(expr: &mut Expr) {
+    if let Expr::RLike { negated, expr: value, pattern, .. } = expr {
+        let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
+        *expr = Expr::Nested(Box::new(Expr::BinaryOp { left: value.clone(), op, right: pattern.clone() }));
+    }
     let Expr::Function(call) = expr else { return };
+    if let Some(WindowType::WindowSpec(window)) = &mut call.over {
+        quote_frame_intervals(window);
+    }
     let Some(name) = call.name.0.last().and_then(ObjectNamePart::as_ident).map(|name| name.value.to_ascii_lowercase()) else {
         return;
     };
+    move_null_flag(call, &name);
     let Some(mut args) = arguments(call) else { return };
     let written = match (name.as_str(), args.len()) {
         ("if" | "iff" | "iif", 3) => {
@@ -69,6 +77,33 @@ pub(super) fn as_here(expr: &mut Expr) {
         _ => return,
     };
     *expr = written;
+}
+
+/// Rewrites Spark's `INTERVAL 7 DAYS PRECEDING` as `INTERVAL '7' DAYS PRECEDING`.
+pub(super) fn quote_frame_intervals(window: &mut WindowSpec) {
+    let Some(frame) = &mut window.window_frame else { return };
+    for bound in std::iter::once(&mut frame.start_bound).chain(&mut frame.end_bound) {
+        if let WindowFrameBound::Preceding(Some(offset)) | WindowFrameBound::Following(Some(offset)) = bound
+            && let Expr::Interval(interval) = offset.as_mut()
+            && let Expr::Value(amount) = interval.value.as_mut()
+            && let Value::Number(digits, _) = &amount.value
+        {
+            amount.value = Value::SingleQuotedString(digits.clone());
+        }
+    }
+}
+
+/// Rewrites Spark's `last_value(x, true)` as `last_value(x) IGNORE NULLS`, and likewise `first_value` and `nth_value`.
+fn move_null_flag(call: &mut Function, name: &str) {
+    let FunctionArguments::List(list) = &mut call.args else { return };
+    if matches!((name, list.args.len()), ("first_value" | "last_value", 2) | ("nth_value", 3))
+        && call.null_treatment.is_none()
+        && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Value(flag)))) = list.args.last()
+        && let Value::Boolean(skips_nulls) = flag.value
+    {
+        call.null_treatment = skips_nulls.then_some(NullTreatment::IgnoreNulls);
+        list.args.pop();
+    }
 }
 
 /// Plain arguments of a plain call.

@@ -188,7 +188,12 @@ const CASTS: [(&str, &str); 5] =
 fn unfit_call(text: &str) -> Option<String> {
     let (why, rest) = text.split_once(". No function matches the given name and argument types '")?;
     let (call, rest) = rest.split_once("'. You might")?;
+    if call.starts_with("map_extract(") && !call.starts_with("map_extract(Map") {
+        return Some("`element_at` and `map_extract` take a map: write list[1] for the first element of a list".to_owned());
+    }
     if let Some((_, own)) = why.split_once("user-defined coercion failed with: ") {
+        // DataFusion reports some arguments of the wrong type as its own bug.
+        let own = own.split("\nThis issue was likely caused").next().unwrap_or(own).trim_start_matches("Internal error: ");
         return Some(format!("`{call}` does not fit: {}", in_our_words(own)));
     }
     let forms: Vec<&str> = rest.split_once("Candidate functions:")?.1.trim().lines().map(str::trim).collect();

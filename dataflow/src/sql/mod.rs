@@ -4,6 +4,7 @@
 
 pub mod at_work;
 mod catalog;
+mod distinct_from;
 mod division;
 mod elsewhere;
 mod limits;
@@ -19,6 +20,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 mod text;
+mod unsupported;
 pub(crate) mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +42,9 @@ pub use message::in_our_words;
 pub(crate) use message::message;
 use message::planning_error;
 pub(crate) use reached::reached;
-pub(crate) use rules::{expression_as_sql_has_it, restore};
+pub(crate) use rules::restore;
 use sheaf_job::{JobError, Param};
+pub(crate) use text::plan_expression;
 
 /// A table as SQL sees it.
 #[derive(Debug, Clone)]

@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use datafusion::sql::parser::{DFParserBuilder, Statement};
+use datafusion::common::{DFSchema, DataFusionError};
+use datafusion::logical_expr::Expr;
+use datafusion::prelude::SessionContext;
+use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     self, GroupByExpr, LimitClause, ObjectName, SetExpr, SetOperator, SetQuantifier, TableFactor, VisitorMut,
 };
@@ -12,8 +15,8 @@ use sheaf_job::JobError;
 
 use super::catalog::Names;
 use super::walk::walk;
-use super::{elsewhere, message, nulls};
-use crate::session::{MAX_SQL_BYTES, MAX_SQL_DEPTH};
+use super::{distinct_from, elsewhere, message, nulls, rules, unsupported};
+use crate::session::MAX_SQL_BYTES;
 use crate::{functions, operators};
 
 /// Tables that a query may read, each counted as often as it stands in the query, its views and its WITH parts.
@@ -25,20 +28,30 @@ pub(super) fn parse(sql: &str, path: &str) -> Result<ast::Statement, JobError> {
         return Err(JobError::at(path, format!("the SQL has {} bytes, at most {MAX_SQL_BYTES} are allowed", sql.len())));
     }
     operators::check(sql, path)?;
-    let mut parser =
-        DFParserBuilder::new(sql).with_recursion_limit(MAX_SQL_DEPTH).build().map_err(|e| JobError::at(path, message(&e)))?;
+    let mut parser = distinct_from::parser(sql).map_err(|e| JobError::at(path, message(&e)))?;
     let mut statements = parser.parse_statements().map_err(|e| unreadable(sql, message(&e), path))?;
     let first = statements.pop_front().ok_or_else(|| JobError::at(path, "the SQL is empty"))?;
     if !statements.is_empty() {
         return Err(JobError::at(path, "more than one SQL statement").hint("keep one SELECT"));
     }
     match first {
-        Statement::Statement(inner) if matches!(*inner, ast::Statement::Query(_)) => Ok(*inner),
+        Statement::Statement(mut inner) if matches!(*inner, ast::Statement::Query(_)) => {
+            distinct_from::restore(inner.as_mut());
+            Ok(*inner)
+        }
         other => {
             let word = other.to_string().split_whitespace().next().unwrap_or("this").to_ascii_uppercase();
             Err(JobError::at(path, format!("{word} is not allowed")).hint("the SQL must be one SELECT"))
         }
     }
+}
+
+/// Parses and plans one expression over the rows of `schema`, with the meaning that it has in a query.
+pub(crate) fn plan_expression(session: &SessionContext, sql: &str, schema: &DFSchema) -> Result<Expr, DataFusionError> {
+    let mut parsed = distinct_from::parser(sql)?.parse_into_expr()?;
+    distinct_from::restore(&mut parsed.expr);
+    let planned = session.state_ref().read().create_logical_expr_from_sql_expr(parsed, schema)?;
+    rules::expression_as_sql_has_it(planned, schema)
 }
 
 /// A comment as YAML and Python have it is the usual reason where there is one.
@@ -66,7 +79,7 @@ pub(super) fn inspect(statement: &mut ast::Statement, known: &Names, path: &str)
     let mut visit =
         Inspect { known, clock: false, views: BTreeSet::new(), parts: BTreeMap::new(), defined: Vec::new(), open: vec![0] };
     if let ControlFlow::Break(what) = walk(statement, &mut visit) {
-        return Err(unsupported(path, what).hint("leave it out: the SQL is one SELECT over the job's tables"));
+        return Err(unsupported(path, what).hint(unsupported::hint(what)));
     }
     let relations = visit.open.iter().fold(0, |sum: u64, n| sum.saturating_add(*n));
     if relations > MAX_RELATIONS {
@@ -92,6 +105,9 @@ impl VisitorMut for Inspect<'_> {
     type Break = &'static str;
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<Self::Break> {
+        if let Some(what) = unsupported::expression(expr) {
+            return ControlFlow::Break(what);
+        }
         nulls::outwards(expr);
         elsewhere::as_here(expr);
         if let ast::Expr::Function(call) = expr {
@@ -99,6 +115,15 @@ impl VisitorMut for Inspect<'_> {
             self.clock |= name.is_some_and(|n| functions::CLOCK.contains(&n.value.to_ascii_lowercase().as_str()));
         }
         ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<Self::Break> {
+        for ast::NamedWindowDefinition(_, window) in &mut select.named_window {
+            if let ast::NamedWindowExpr::WindowSpec(window) = window {
+                elsewhere::quote_frame_intervals(window);
+            }
+        }
+        unsupported::clause(select).map_or(ControlFlow::Continue(()), ControlFlow::Break)
     }
 
     fn pre_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<Self::Break> {
@@ -144,14 +169,14 @@ impl VisitorMut for Inspect<'_> {
                 ControlFlow::Break("a table function")
             }
             TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => {
-                ControlFlow::Break("TABLESAMPLE")
+                ControlFlow::Break(unsupported::TABLESAMPLE)
             }
             TableFactor::Table { version, partitions, with_hints, index_hints, .. }
                 if version.is_some() || !partitions.is_empty() || !with_hints.is_empty() || !index_hints.is_empty() =>
             {
                 ControlFlow::Break("a table hint or version")
             }
-            _ => ControlFlow::Continue(()),
+            other => unsupported::table(other).map_or(ControlFlow::Continue(()), ControlFlow::Break),
         }
     }
 }
@@ -178,7 +203,7 @@ fn dropped(query: &ast::Query) -> Option<&'static str> {
         (select.is_some_and(|s| !s.connect_by.is_empty()), "CONNECT BY"),
         (select.is_some_and(|s| !s.distribute_by.is_empty()), "DISTRIBUTE BY"),
         (select.is_some_and(|s| s.value_table_mode.is_some()), "SELECT AS STRUCT or VALUE"),
-        (select.is_some_and(|s| modified(&s.group_by)), "a modifier after GROUP BY"),
+        (select.is_some_and(|s| modified(&s.group_by)), unsupported::GROUP_BY_MODIFIER),
     ];
     found.into_iter().find(|(there, _)| *there).map(|(_, what)| what)
 }

@@ -10,6 +10,7 @@ mod distinct;
 mod groups;
 mod integers;
 mod rows;
+mod sliding_distinct;
 mod statistic;
 
 #[cfg(test)]
@@ -33,6 +34,7 @@ use accumulator::NewAccumulator;
 use distinct::NewDistinct;
 use groups::NewGroups;
 use integers::integers;
+use sliding_distinct::SlidingDistinct;
 use statistic::Statistic;
 
 /// All replacements, each under all names of the function that it replaces.
@@ -122,6 +124,10 @@ impl AggregateUDFImpl for Reproducible {
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if args.is_distinct && !floats(args.expr_fields) {
+            let inner = self.create_sliding_accumulator(AccumulatorArgs { is_distinct: false, ..args })?;
+            return Ok(Box::new(SlidingDistinct::new(inner)));
+        }
         if self.counts(args.expr_fields) {
             return integers::accumulator(args, |args| self.own.create_sliding_accumulator(args));
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
-use datafusion::functions_aggregate::{median, percentile_cont};
+use datafusion::functions_aggregate::median;
 use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Aggregate, AggregateUDF, Expr, ExprSchemable, LogicalPlan, cast};
@@ -73,7 +73,7 @@ pub(super) fn kind(name: &str) -> Result<Kind> {
         _ if functions::significance::names().any(|test| test == name) => Ok(Kind::Commutative),
         "any_value" => Ok(Kind::Exact(functions::extremes::min(), 1)),
         "approx_median" => Ok(Kind::Exact(median::median_udaf(), 1)),
-        "approx_percentile_cont" => Ok(Kind::Exact(percentile_cont::percentile_cont_udaf(), 2)),
+        "approx_percentile_cont" => Ok(Kind::Exact(functions::percentile::percentile_cont(), 2)),
         "approx_percentile_cont_with_weight" => refuse(
             "`approx_percentile_cont_with_weight` depends on the order in which its parts are merged",
             "use percentile_cont over rows that stand as often as their weight says",

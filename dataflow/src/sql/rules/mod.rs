@@ -29,17 +29,24 @@
 //! | dates and times of any year | compared with nanoseconds without an error | `times` |
 //! | `+ - * / %` of numbers | overflow is an error; one NaN, above all numbers | `arithmetic` |
 //! | subqueries as values | one value each, or an error | `subqueries` |
+//! | correlated and lateral subqueries | rewritten so that DataFusion decorrelates them correctly, or rejected | `correlation`, `correlated_aggregates` |
+//! | fields of a null struct or map | null | `struct_fields` |
+//! | a date compared with a number, Java date patterns, `substr` from a negative start | rejected | `pitfalls` |
 //! | an aggregate or window function that is not named here | refused | `aggregates`, `windows` |
 //!
 //! Whether an error such as a division by zero is met may depend on the plan: it ends the job and changes no result.
 
 mod aggregates;
 mod arithmetic;
+mod correlated_aggregates;
+mod correlation;
 mod distinct_on;
 mod grouping;
 mod intervals;
 mod limit;
+mod pitfalls;
 pub(crate) mod restore;
+mod struct_fields;
 mod subqueries;
 mod ties;
 mod times;
@@ -90,15 +97,17 @@ pub(super) fn apply(plan: LogicalPlan, config: &ConfigOptions, path: &str, any_r
 pub(super) fn as_sql_has_it(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
     let rewritten = plan.transform_up_with_subqueries(|node| {
         let node = intervals::sorted(node)?.transform_data(rewrite)?;
-        node.transform_data(grouping::rewrite)?.transform_data(subqueries::rewrite)
+        let node = node.transform_data(grouping::rewrite)?.transform_data(struct_fields::guard_unnest)?;
+        node.transform_data(correlated_aggregates::rewrite_lateral)?.transform_data(subqueries::rewrite)
     });
     rewritten.map(|plan| plan.data).map_err(|e| refused(&e, path))
 }
 
 /// Comparisons and arithmetic as SQL has them.
 fn as_meant(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    pitfalls::check(&expr, schema)?;
     let expr = intervals::compared(expr, schema)?.transform_data(|expr| times::compared(expr, schema))?;
-    expr.transform_data(|expr| arithmetic::checked(expr, schema))
+    expr.transform_data(|expr| arithmetic::checked(expr, schema))?.transform_data(struct_fields::guard_accesses)
 }
 
 /// Puts [`as_meant`] into the expressions of a node. Names of its columns stay.
@@ -116,8 +125,11 @@ fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 }
 
 /// As [`as_sql_has_it`], of an expression over the rows of `schema`.
-pub(crate) fn expression_as_sql_has_it(expr: Expr, schema: &DFSchema) -> Result<Expr> {
-    Ok(as_meant(expr, schema)?.data)
+pub(super) fn expression_as_sql_has_it(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    as_meant(expr, schema).map(|expr| expr.data).map_err(|error| match error {
+        DataFusionError::External(refusal) if refusal.is::<Refusal>() => DataFusionError::Plan(refusal.to_string()),
+        other => other,
+    })
 }
 
 fn refused(error: &DataFusionError, path: &str) -> JobError {

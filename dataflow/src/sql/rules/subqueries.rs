@@ -21,7 +21,8 @@ use datafusion::logical_expr::{
 };
 
 use super::super::shape::without_order;
-use super::{refuse, restore};
+use super::correlation::{DuplicateRows, lift_predicates, project};
+use super::{correlated_aggregates, refuse, restore};
 use crate::functions::{extremes, only_value};
 
 /// The column of a subquery by which an IN is joined, where its own name will not do.
@@ -33,9 +34,10 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         return Ok(Transformed::no(node));
     }
     let schema = merge_schema(&node.inputs());
+    let prepared = |expr: Expr| expr.transform_up(|e| correlated_aggregates::rewrite_expr(e, &schema));
     match node {
         LogicalPlan::Filter(filter) => {
-            let terms = split_conjunction_owned(filter.predicate).into_iter().map(|e| term(e, &schema));
+            let terms = split_conjunction_owned(prepared(filter.predicate)?.data).into_iter().map(|e| term(e, &schema));
             let predicate = conjunction(terms.collect::<Result<Vec<_>>>()?).unwrap_or_else(|| lit(true));
             Ok(Transformed::yes(LogicalPlan::Filter(Filter::try_new(predicate, filter.input)?)))
         }
@@ -43,7 +45,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             let names = NamePreserver::new(&node);
             node.map_expressions(|expr| {
                 let saved = names.save(&expr);
-                Ok(expr.transform_up(|e| value(e, &schema, true))?.update_data(|e| saved.restore(e)))
+                let expr = prepared(expr)?.transform_data(|expr| expr.transform_up(|e| value(e, &schema, true)))?;
+                Ok(expr.update_data(|e| saved.restore(e)))
             })
         }
         LogicalPlan::Join(join) if join.join_type == JoinType::Inner => above(join),
@@ -99,7 +102,8 @@ fn has_subquery(node: &LogicalPlan) -> Result<bool> {
     Ok(found)
 }
 
-fn is_subquery_in(expr: &Expr) -> bool {
+/// Returns whether an expression contains a subquery.
+pub(super) fn is_subquery_in(expr: &Expr) -> bool {
     expr.exists(|e| Ok(is_subquery(e))).unwrap_or(true)
 }
 
@@ -199,8 +203,7 @@ fn value(expr: Expr, schema: &DFSchema, exists: bool) -> Result<Transformed<Expr
 /// The value of the only row of a subquery.
 fn only(subquery: Subquery, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let outer = subquery.subquery.all_out_ref_exprs();
-    // A condition over an aggregate that refers to the outer query is the planner's own affair.
-    if one_row(&subquery.subquery) || (!outer.is_empty() && gathers(&subquery.subquery)) {
+    if one_row(&subquery.subquery) {
         return Ok(Transformed::no(Expr::ScalarSubquery(subquery)));
     }
     let far = |e: &Expr| matches!(e, Expr::OuterReferenceColumn(_, column) if !schema.has_column(column));
@@ -259,7 +262,10 @@ fn equal(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
         }
         other => Ok(Transformed::no(other)),
     })?;
-    let plan = LogicalPlanBuilder::from(rows(subquery)).filter(column(&subquery.subquery).eq(outer.data))?.build()?;
+    // The subquery may read the same table as the outer query, so its column needs a name of its own.
+    let members = project(rows(subquery), vec![column(&subquery.subquery).alias(MEMBER)])?;
+    let is_equal = column(&members).eq(outer.data);
+    let plan = lift_predicates(LogicalPlanBuilder::from(members).filter(is_equal)?.build()?, DuplicateRows::Ignored, schema)?;
     aggregate(&Subquery { subquery: Arc::new(plan), ..subquery.clone() }, bool_or(lit(true)))
 }
 
@@ -275,13 +281,6 @@ fn rows(subquery: &Subquery) -> LogicalPlan {
 
 /// An aggregate over all rows of a subquery, as a value.
 fn aggregate(subquery: &Subquery, function: Expr) -> Result<Expr> {
-    let correlated = !subquery.subquery.all_out_ref_exprs().is_empty();
-    if correlated && gathers(&subquery.subquery) {
-        return refuse(
-            "an aggregate with HAVING or LIMIT in a subquery that refers to the outer query is not supported yet here",
-            "write it as a join with a subquery that has GROUP BY",
-        );
-    }
     let none: [Expr; 0] = [];
     // Beside it will stand the columns by which it is joined.
     let plan = LogicalPlanBuilder::from(rows(subquery)).aggregate(none, [function.alias("__value")])?.build()?;
@@ -321,12 +320,4 @@ fn reads_a_row(expr: &Expr) -> bool {
         _ => false,
     };
     expr.exists(|e| Ok(reads(e))).unwrap_or(true)
-}
-
-/// True where an aggregate over all rows stands on the way up: without rows it still has one, which a join would lose.
-fn gathers(plan: &LogicalPlan) -> bool {
-    match plan {
-        LogicalPlan::Aggregate(node) if node.group_expr.is_empty() => true,
-        other => other.inputs().into_iter().any(gathers),
-    }
 }

@@ -84,7 +84,10 @@ fn typed(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Resul
     let kind = match (frame.units, order_by.first()) {
         (WindowFrameUnits::Range, Some(first)) => match first.expr.get_type(schema)? {
             kind if kind.is_numeric() => kind,
-            kind if kind.is_temporal() => DataType::Interval(IntervalUnit::MonthDayNano),
+            DataType::Struct(_) | DataType::Binary | DataType::BinaryView | DataType::LargeBinary => {
+                return by_peers(frame, first);
+            }
+            kind if kind.is_temporal() => return with_intervals(frame, first, &kind),
             _ => return Ok(frame.clone()),
         },
         (WindowFrameUnits::Range, None) => return Ok(frame.clone()),
@@ -101,6 +104,53 @@ fn typed(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Resul
         WindowFrameBound::Following(by) => WindowFrameBound::Following(value(by)),
     };
     Ok(WindowFrame::new_bounds(frame.units, end(&frame.start_bound), end(&frame.end_bound)))
+}
+
+/// Gives a RANGE frame over dates or times its offsets as intervals. A bare number counts days over dates, as in Spark and
+/// DuckDB, and is an error over other types. DataFusion would read it as months (unreported).
+fn with_intervals(frame: &WindowFrame, key: &SortExpr, key_type: &DataType) -> Result<WindowFrame> {
+    let interval = |offset: &ScalarValue| {
+        let ScalarValue::Utf8(Some(text)) = offset else { return Ok(offset.clone()) };
+        let is_days = matches!(key_type, DataType::Date32 | DataType::Date64) && text.trim().parse::<u32>().is_ok();
+        let with_unit = match text.trim().parse::<f64>() {
+            Err(_) => text.clone(),
+            Ok(number) if is_days || number == 0.0 => format!("{text} days"),
+            Ok(_) => {
+                return refuse(
+                    format!("the offset {text} of a RANGE frame over `{}` has no unit", key.expr.human_display()),
+                    format!("write an interval, as in INTERVAL '{text}' DAY PRECEDING"),
+                );
+            }
+        };
+        // DataFusion's type coercion reports a string that is not an interval.
+        Ok(ScalarValue::try_from_string(with_unit, &DataType::Interval(IntervalUnit::MonthDayNano))
+            .unwrap_or_else(|_| offset.clone()))
+    };
+    let end = |bound: &WindowFrameBound| match bound {
+        WindowFrameBound::Preceding(offset) => interval(offset).map(WindowFrameBound::Preceding),
+        WindowFrameBound::CurrentRow => Ok(WindowFrameBound::CurrentRow),
+        WindowFrameBound::Following(offset) => interval(offset).map(WindowFrameBound::Following),
+    };
+    Ok(WindowFrame::new_bounds(frame.units, end(&frame.start_bound)?, end(&frame.end_bound)?))
+}
+
+/// Replaces a RANGE frame over a type without arithmetic, for which DataFusion has none, by the equivalent GROUPS frame.
+fn by_peers(frame: &WindowFrame, key: &SortExpr) -> Result<WindowFrame> {
+    if compares_values(frame) {
+        return refuse(
+            format!(
+                "a RANGE frame with an offset needs a number, date or time to order by, but has `{}`",
+                key.expr.human_display()
+            ),
+            "use a ROWS or GROUPS frame",
+        );
+    }
+    let end = |bound: &WindowFrameBound| match bound {
+        WindowFrameBound::Preceding(_) => WindowFrameBound::Preceding(ScalarValue::UInt64(None)),
+        WindowFrameBound::CurrentRow => WindowFrameBound::CurrentRow,
+        WindowFrameBound::Following(_) => WindowFrameBound::Following(ScalarValue::UInt64(None)),
+    };
+    Ok(WindowFrame::new_bounds(WindowFrameUnits::Groups, end(&frame.start_bound), end(&frame.end_bound)))
 }
 
 /// Where the start of a frame moves, rows leave the aggregate again. Some cannot let go of one: another stands in for them.
@@ -151,6 +201,11 @@ fn carry(call: &mut WindowFunction) -> Result<()> {
 fn needs(call: &mut WindowFunction) -> Result<Needs> {
     let name = call.fun.name().to_owned();
     match &call.fun {
+        // DataFusion accepts a second argument and ignores it. A constant one has become IGNORE NULLS by now.
+        _ if matches!(name.as_str(), "first_value" | "last_value") && call.params.args.len() > 1 => refuse(
+            format!("the second argument of `{name}` must be true or false, but is `{}`", call.params.args[1].human_display()),
+            format!("to skip nulls, write {name}(x IGNORE NULLS)"),
+        ),
         WindowFunctionDefinition::WindowUDF(_) => match name.as_str() {
             name if BY_ROW.contains(&name) => Ok(Needs::Total),
             name if BY_PEERS.contains(&name) => Ok(Needs::Nothing),
