@@ -16,7 +16,7 @@ pub mod rows;
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{Array, AsArray};
@@ -186,8 +186,9 @@ impl Pinned {
         let prune = columns.iter().chain(&touched).all(|i| self.known.prunable[*i]);
         let cache = state.runtime_env().cache_manager.get_file_metadata_cache();
         let store = state.runtime_env().object_store(&self.url)?;
+        let by_name = columns_by_name(&self.columns);
         let bytes = |name: &str| {
-            let column = self.columns.iter().find(|column| column.name == name)?;
+            let column = by_name.get(name)?;
             let kinds = [
                 (types::UNMARKED, DataType::Binary),
                 (types::UUID, DataType::FixedSizeBinary(16)),
@@ -231,9 +232,9 @@ impl Pinned {
         };
         let source = Arc::new(CsvSource::new(self.in_files(text)).with_csv_options(engine));
         let scan = self.data_source(state, source, columns.clone(), limit)?;
-        let in_files = &self.columns[..self.columns.len() - self.partitions.columns.len()];
+        let in_files = columns_by_name(&self.columns[..self.columns.len() - self.partitions.columns.len()]);
         let is_read = |name: &str| {
-            let column = in_files.iter().find(|column| column.name == name);
+            let column = in_files.get(name);
             column.is_some_and(|column| types::parse(&column.kind) != Some(DataType::Utf8) || !options.null.is_empty())
         };
         if columns.is_empty() {
@@ -288,7 +289,11 @@ impl Pinned {
         };
         let files: Vec<PartitionedFile> = self.files.iter().enumerate().map(file).collect();
         let groups = files.chunks(most).map(|files| FileGroup::new(files.to_vec())).collect();
+        // The CSV decoder clears a buffer for a whole batch of fields, however few rows the file has.
+        let text_rows = crate::text::batch_rows(self.columns.len());
+        let batch_size = (self.format == Format::Csv && text_rows < state.config().batch_size()).then_some(text_rows);
         let config = FileScanConfigBuilder::new(self.url.clone(), source)
+            .with_batch_size(batch_size)
             .with_file_groups(groups)
             .with_statistics(self.known.statistics.clone())
             .with_projection_indices(Some(columns))?
@@ -304,6 +309,10 @@ impl Pinned {
             && !columns.is_empty()
             && columns.iter().all(|c| self.schema.index_of(&c.name).is_ok_and(|i| self.known.prunable[i]))
     }
+}
+
+fn columns_by_name(columns: &[ColumnSpec]) -> HashMap<&str, &ColumnSpec> {
+    columns.iter().map(|column| (column.name.as_str(), column)).collect()
 }
 
 /// How Parquet files are read: times as our reader reads them, rows that are not asked for never skipped on a guess.

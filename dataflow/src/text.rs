@@ -4,17 +4,19 @@
 
 mod blocks;
 mod guess;
+mod header;
 mod layout;
 mod order;
 mod packing;
 mod strangers;
 pub(crate) mod value;
 
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::csv::ReaderBuilder;
-use arrow::csv::reader::{Decoder, Format as HeaderFormat};
+use arrow::csv::reader::Decoder;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use bytes::Bytes;
@@ -31,6 +33,7 @@ use crate::stores::Stores;
 use crate::types::{self, ColumnSpec};
 use blocks::Common;
 pub(crate) use guess::Guess;
+use header::{Names, names};
 pub use packing::Packing;
 pub(crate) use packing::text;
 
@@ -59,21 +62,26 @@ pub(crate) struct Scan {
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     /// Types that must hold.
-    pub(crate) declared: Vec<(String, DataType)>,
+    pub(crate) declared: BTreeMap<String, DataType>,
     /// Types that a model's training found: they hold where all values can be read so.
-    pub(crate) known: Vec<(String, DataType)>,
+    pub(crate) known: BTreeMap<String, DataType>,
 }
 
 impl Wanted {
     /// Whether the job says the type of a column.
     pub(crate) fn declared(&self, name: &str) -> bool {
-        self.declared.iter().any(|(known, _)| known == name)
+        self.declared.contains_key(name)
+    }
+
+    /// Returns whether the job declares the column, or the model was trained on a table that had it.
+    pub(crate) fn mentions(&self, name: &str) -> bool {
+        self.declared(name) || self.known.contains_key(name)
     }
 
     /// The type of a column whose values were seen.
     pub(crate) fn data_type(&self, name: &str, guess: &Guess, options: &CsvOptions) -> DataType {
         let options = &*options.of_column(name);
-        let of = |types: &[(String, DataType)]| types.iter().find(|(n, _)| n == name).map(|(_, t)| t.clone());
+        let of = |types: &BTreeMap<String, DataType>| types.get(name).cloned();
         of(&self.declared).or_else(|| guess.remembered(&of(&self.known)?, options)).unwrap_or_else(|| guess.data_type(options))
     }
 }
@@ -144,8 +152,9 @@ pub(crate) async fn scan(
             return Box::pin(scan(stores, files, &options, wanted, at)).await;
         }
     };
-    for (name, _) in &wanted.declared {
-        if !seen.names.contains(name) {
+    let present: HashSet<&String> = seen.names.iter().collect();
+    for name in wanted.declared.keys() {
+        if !present.contains(name) {
             let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` is not in the files"));
             return Err(error.hint(format!("columns: {}", seen.names.join(", "))).into());
         }
@@ -165,11 +174,10 @@ pub(crate) async fn scan(
     let nulls = seen.nulls.iter().zip(&seen.guesses).zip(&typed).map(missing).collect();
     let columns = seen.names.iter().zip(&typed).map(|(name, to)| ColumnSpec { name: name.clone(), kind: types::name(to) });
     let columns: Vec<ColumnSpec> = columns.collect();
-    let is_unfit = |(name, to): &(String, DataType)| {
-        let at = seen.names.iter().position(|known| known == name);
-        at.is_some_and(|at| seen.guesses[at].remembered(to, &options.of_column(name)).is_none())
+    let is_unfit = |(name, guess): (&String, &Guess)| {
+        wanted.declared.get(name).is_some_and(|to| guess.remembered(to, &options.of_column(name)).is_none())
     };
-    if wanted.declared.iter().any(is_unfit) {
+    if seen.names.iter().zip(&seen.guesses).any(is_unfit) {
         find_misfit(stores, &files, &options, &columns).await?;
     }
     Ok(Scan { files, options, columns, rows: seen.rows.clone(), nulls, multiline: seen.multiline, warnings })
@@ -284,6 +292,11 @@ const BOM: &[u8] = b"\xef\xbb\xbf";
 /// Fields of a batch at most: the decoder clears 16 bytes for each before it has read any.
 const BATCH_FIELDS: usize = 1 << 20;
 
+/// Returns how many records of a file with this many columns are decoded at once.
+pub(crate) fn batch_rows(columns: usize) -> usize {
+    (BATCH_FIELDS / columns.max(1)).clamp(1, BATCH_ROWS)
+}
+
 /// Cuts text into fields; `header` says whether it begins with the names of its columns.
 fn decoder(names: &[String], options: &CsvOptions, header: bool) -> Decoder {
     let field = |name: &String| Field::new(name, DataType::Utf8, true);
@@ -292,7 +305,7 @@ fn decoder(names: &[String], options: &CsvOptions, header: bool) -> Decoder {
         .with_delimiter(options.delimiter.map_or(b',', |delimiter| delimiter as u8))
         .with_quote(options.quote.map_or(b'"', |quote| quote as u8))
         .with_header(header)
-        .with_batch_size((BATCH_FIELDS / names.len().max(1)).clamp(1, BATCH_ROWS));
+        .with_batch_size(batch_rows(names.len()));
     if let Some(escape) = options.escape {
         decoder = decoder.with_escape(escape as u8);
     }
@@ -415,81 +428,6 @@ pub(crate) async fn advised(stores: &Stores, files: &[PinnedFile], options: &Csv
         Some(advice) => DataError::Input { what, message: format!("{message}; {advice}") },
         None => DataError::Input { what, message },
     }
-}
-
-/// The header of a file.
-#[derive(PartialEq)]
-struct Names {
-    names: Vec<String>,
-    warnings: Vec<String>,
-    /// Whether a name goes over several lines.
-    multiline: bool,
-}
-
-fn names(head: &[u8], options: &CsvOptions) -> Result<Names, String> {
-    let mut format = HeaderFormat::default()
-        .with_delimiter(options.delimiter.map_or(b',', |delimiter| delimiter as u8))
-        .with_quote(options.quote.map_or(b'"', |quote| quote as u8))
-        .with_header(options.header);
-    if let Some(escape) = options.escape {
-        format = format.with_escape(escape as u8);
-    }
-    if let Some(comment) = options.comment {
-        format = format.with_comment(comment as u8);
-    }
-    let records = if options.header { 0 } else { 1 };
-    let (schema, _) = format.infer_schema(std::io::Cursor::new(head), Some(records)).map_err(|e| unreadable(&e))?;
-    let multiline = schema.fields().iter().any(|f| f.name().contains('\n'));
-    let given: Vec<_> = schema.fields().iter().map(|f| f.name().trim().to_owned()).collect();
-    if given.is_empty() {
-        return Err("the file is empty".to_owned());
-    }
-    let nameless = given.iter().filter(|name| name.is_empty()).count();
-    let delimiter = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
-    if nameless > 1 && 2 * nameless >= given.len() && !(options.lenient && layout::is_row(head, options, delimiter)) {
-        let first = given.iter().position(String::is_empty).map_or(1, |at| at + 1);
-        return Err(format!(
-            "column {first} has no name; if the names stand some lines below, write `skip: LINES` in `csv`, or --skip LINES"
-        ));
-    }
-    let (mut names, mut warnings): (Vec<String>, Vec<String>) = (Vec::with_capacity(given.len()), Vec::new());
-    warnings.extend((options.header && options.lenient).then(|| row_as_names(&given)).flatten());
-    if let ([name], true) = (&given[..], options.lenient) {
-        warnings.extend(layout::alone(head, head.len() == packing::HEAD, options, name));
-    }
-    for (i, name) in given.iter().enumerate() {
-        let (number, is_twin) = (i + 1, names.contains(name));
-        let free =
-            |mut numbered: Box<dyn Iterator<Item = String>>| numbered.find(|new| !given.contains(new) && !names.contains(new));
-        let new = match name.as_str() {
-            "" if !options.lenient => return Err(format!("column {number} has no name")),
-            _ if is_twin && !options.lenient => return Err(format!("column `{name}` stands twice in the header")),
-            "" => {
-                let new = free(Box::new((number..).map(|n| format!("column_{n}")))).unwrap_or_default();
-                warnings.push(format!("column {number} has no name: it is `{new}` here"));
-                new
-            }
-            _ if is_twin => {
-                let name = name.clone();
-                let shown = name.clone();
-                let new = free(Box::new((2..).map(move |n| format!("{name}_{n}")))).unwrap_or_default();
-                warnings.push(format!("column `{shown}` stands twice: the one in place {number} is `{new}` here"));
-                new
-            }
-            _ => name.clone(),
-        };
-        names.push(new);
-    }
-    Ok(Names { names, warnings, multiline })
-}
-
-/// What is to be said where a file seems to begin with a row and not with names: most of them are numbers, and not such as years.
-fn row_as_names(names: &[String]) -> Option<String> {
-    let is_number = |name: &&String| name.parse::<f64>().is_ok_and(f64::is_finite);
-    let numbers: Vec<&String> = names.iter().filter(is_number).collect();
-    let fraction = numbers.iter().find(|name| name.contains(['.', '-']))?;
-    let told = format!("the first line was taken for the names of the columns, and one is `{fraction}`");
-    (2 * numbers.len() > names.len()).then(|| format!("{told}; if it is a row, write `header: false` in `csv`, or --no-header"))
 }
 
 /// Texts as values of a column.

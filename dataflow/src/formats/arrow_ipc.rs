@@ -1,43 +1,79 @@
-//! Arrow IPC: streams, and files, which are a stream between a mark and an index.
+//! Arrow IPC streams and files.
+//!
+//! A file is read through its footer. The bytes before the footer are not always a valid stream: polars omits the length
+//! prefix of the schema message, and dictionaries may follow the batches that use them.
 
+use std::fmt::Display;
 use std::io::{Cursor, Read};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use arrow::buffer::Buffer;
 use arrow::datatypes::Schema;
-use arrow::ipc::reader::StreamReader;
+use arrow::ipc::convert::fb_to_schema;
+use arrow::ipc::reader::{FileDecoder, StreamReader};
+use arrow::ipc::{Block, root_as_footer};
 
-use super::{Input, RowFormat, Rows};
+use super::{Input, RangeReader, RowFormat, Rows};
 
-/// Begins files. Zeros follow, as many as the writer likes to align by.
-const MARK: &[u8] = b"ARROW1\0\0";
+/// The first and the last bytes of a file.
+const MAGIC: &[u8] = b"ARROW1";
+/// The footer's length as 32 bits, followed by the magic bytes.
+const TRAILER_BYTES: u64 = 10;
 /// Begins files of the first version of Feather, which are something else.
 const FEATHER_1: &[u8] = b"FEA1";
-
-/// The next eight bytes, or fewer at the end.
-fn eight(file: &mut Input) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::with_capacity(8);
-    file.by_ref().take(8).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    Ok(bytes)
-}
 
 pub(super) struct ArrowIpc;
 
 impl RowFormat for ArrowIpc {
     fn rows(&self, mut file: Input, _: Option<&Schema>) -> Result<Rows, String> {
-        let mut head = eight(&mut file)?;
-        if head.starts_with(FEATHER_1) {
+        let mut head = Vec::new();
+        file.by_ref().take(FEATHER_1.len() as u64).read_to_end(&mut head).map_err(|error| error.to_string())?;
+        if head == FEATHER_1 {
             return Err("Feather files of the first version are not read: write it once more by a newer program".to_owned());
         }
-        if head == MARK {
-            head = eight(&mut file)?;
-            while head == [0; 8] {
-                head = eight(&mut file)?;
-            }
-        }
-        let failed = |error| format!("not readable as Arrow IPC: {error}");
-        let reader = StreamReader::try_new(Cursor::new(head).chain(file), None).map_err(failed)?;
+        let reader = StreamReader::try_new(Cursor::new(head).chain(file), None).map_err(unreadable)?;
         // A file without rows has columns all the same.
         let none = RecordBatch::new_empty(reader.schema());
-        Ok(Box::new(std::iter::once(Ok(none)).chain(reader.map(move |batch| batch.map_err(failed)))))
+        Ok(Box::new(std::iter::once(Ok(none)).chain(reader.map(|batch| batch.map_err(unreadable)))))
     }
+
+    fn indexed_rows(&self, mut file: RangeReader) -> Result<Option<Rows>, String> {
+        if file.size() < TRAILER_BYTES || file.read(0, MAGIC.len() as u64)? != MAGIC {
+            return Ok(None);
+        }
+        let truncated = || unreadable("the footer is missing, so the file is truncated or still being written");
+        let footer_end = file.size() - TRAILER_BYTES;
+        let trailer = file.read(footer_end, TRAILER_BYTES)?;
+        let (length, _) = trailer.split_first_chunk::<4>().filter(|(_, magic)| *magic == MAGIC).ok_or_else(truncated)?;
+        let length = u64::from(u32::from_le_bytes(*length));
+        let footer = file.read(footer_end.checked_sub(length).ok_or_else(truncated)?, length)?;
+        let footer = root_as_footer(&footer).map_err(unreadable)?;
+        let schema = footer.schema().ok_or_else(|| unreadable("the footer has no schema"))?;
+        if !schema.endianness().equals_to_target_endianness() {
+            return Err(unreadable("the file was written with another byte order"));
+        }
+        let schema = Arc::new(fb_to_schema(schema));
+        let mut decoder = FileDecoder::new(Arc::clone(&schema), footer.version());
+        for block in footer.dictionaries().iter().flatten() {
+            decoder.read_dictionary(block, &read_block(&mut file, block)?).map_err(unreadable)?;
+        }
+        let blocks: Vec<Block> = footer.recordBatches().iter().flatten().copied().collect();
+        let batches = blocks.into_iter().map(move |block| {
+            let batch = decoder.read_record_batch(&block, &read_block(&mut file, &block)?).map_err(unreadable)?;
+            batch.ok_or_else(|| unreadable("the footer lists a message that is not a record batch"))
+        });
+        Ok(Some(Box::new(std::iter::once(Ok(RecordBatch::new_empty(schema))).chain(batches))))
+    }
+}
+
+/// Reads the metadata and the body of one message.
+fn read_block(file: &mut RangeReader, block: &Block) -> Result<Buffer, String> {
+    let size = |value: i64| u64::try_from(value).map_err(|_| unreadable("the footer has a negative offset or length"));
+    let length = size(i64::from(block.metaDataLength()))? + size(block.bodyLength())?;
+    file.read(size(block.offset())?, length).map(Buffer::from).map_err(unreadable)
+}
+
+fn unreadable(error: impl Display) -> String {
+    format!("not readable as Arrow IPC: {error}")
 }

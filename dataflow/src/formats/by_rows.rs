@@ -49,7 +49,7 @@ async fn open_rows(
     if found.columns.is_empty() {
         return Err(JobError::at(at, format!("nothing but empty files found at {}", table.path)).into());
     }
-    for (name, _) in &wanted.declared {
+    for name in wanted.declared.keys() {
         if found.columns.iter().all(|column| column.name != *name) {
             let names: Vec<&str> = found.columns.iter().map(|column| column.name.as_str()).collect();
             let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` is not in the files"));

@@ -4,7 +4,7 @@
 mod whole;
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::io::BufRead;
 use std::sync::Arc;
@@ -14,14 +14,18 @@ use arrow::datatypes::Schema;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::{BATCH_ROWS, Input, RowFormat, Rows, found};
+use super::{Input, MAX_COLUMNS, MAX_RECORD_BYTES, RowFormat, Rows, batch_rows, found};
 
 /// Bytes that are asked for at once.
 const PIECE: usize = 1 << 20;
 /// Bytes of records in one batch.
 const BATCH_BYTES: usize = 64 << 20;
-/// Most columns of a table: a file of more is no list of records.
-const MOST_COLUMNS: usize = 100_000;
+/// The deepest nesting of objects in a record. Flattening recurses once per level.
+const MAX_DEPTH: usize = 128;
+/// The longest name of a flattened column. Every field of an object repeats the names of the objects around it.
+const MAX_NAME_BYTES: usize = 4096;
+/// Marks a key in the metadata of a batch's schema as the name of a field that held an object in one of the rows.
+pub(super) const OBJECT: &str = "json object";
 
 pub(super) struct Json;
 
@@ -56,7 +60,7 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut bytes = 0;
-        while self.columns.rows < BATCH_ROWS && bytes < BATCH_BYTES {
+        while self.columns.rows < batch_rows(self.columns.columns.len()) && bytes < BATCH_BYTES {
             match self.record() {
                 Ok(Some(length)) => bytes += length,
                 Ok(None) => break,
@@ -84,7 +88,7 @@ impl Records {
                     Some(Ok(record)) => {
                         let length = values.byte_offset();
                         if !std::mem::replace(&mut self.looked, true)
-                            && let Some(table) = whole::records(&record)
+                            && let Some(table) = whole::records(&record)?
                         {
                             if self.is_last(length)? {
                                 (self.text, self.at) = (table.into_bytes(), 0);
@@ -130,7 +134,10 @@ impl Records {
     fn fill(&mut self) -> Result<(), String> {
         self.text.drain(..self.at);
         self.at = 0;
-        let enough = 2 * self.text.len().max(PIECE / 2);
+        if self.text.len() > MAX_RECORD_BYTES {
+            return Err(format!("the record is longer than {} GiB; write one record per row", MAX_RECORD_BYTES >> 30));
+        }
+        let enough = (2 * self.text.len()).clamp(PIECE, MAX_RECORD_BYTES + 1);
         while self.text.len() < enough {
             let piece = self.file.fill_buf().map_err(|error| error.to_string())?;
             if piece.is_empty() {
@@ -205,6 +212,8 @@ impl<'de> Deserialize<'de> for Name<'de> {
 struct Columns {
     names: HashMap<String, usize>,
     columns: Vec<Column>,
+    /// Flattened names of the fields that held an object in this batch.
+    objects: HashSet<String>,
     /// Whether no more columns are wanted.
     closed: bool,
     rows: usize,
@@ -236,28 +245,33 @@ impl Columns {
             return None;
         }
         self.names.insert(name.to_owned(), self.columns.len());
-        self.columns.push(Column { name: name.to_owned(), texts: StringBuilder::new(), quoted: true });
+        self.columns.push(Column { name: name.to_owned(), texts: StringBuilder::with_capacity(0, 0), quoted: true });
         Some(self.columns.len() - 1)
     }
 
     fn add(&mut self, record: &Record<'_>) -> Result<(), String> {
-        self.fields("", record)?;
+        self.fields("", record, 1)?;
         self.rows += 1;
-        if self.columns.len() > MOST_COLUMNS {
-            let remedy = "write it as a list of records, in pandas by `to_json(path, orient=\"records\")`";
-            return Err(format!("more than {MOST_COLUMNS} columns; {remedy}"));
-        }
         Ok(())
     }
 
-    fn fields(&mut self, above: &str, record: &Record<'_>) -> Result<(), String> {
+    fn fields(&mut self, above: &str, record: &Record<'_>, depth: usize) -> Result<(), String> {
+        if depth > MAX_DEPTH {
+            return Err(format!(
+                "objects are nested more than {MAX_DEPTH} levels deep in `{above:.40}…`; flatten the field or store it as a string"
+            ));
+        }
         for (Name(key), value) in &record.0 {
             let name = if above.is_empty() { Cow::Borrowed(key.as_ref()) } else { Cow::Owned(format!("{above}_{key}")) };
+            check_name_length(&name)?;
             let text = value.get();
             match text.as_bytes().first() {
                 Some(b'{') => {
                     let within: Record<'_> = serde_json::from_str(text).map_err(|error| error.to_string())?;
-                    self.fields(&name, &within)?;
+                    self.fields(&name, &within, depth + 1)?;
+                    if !self.closed && self.objects.len() < MAX_COLUMNS && !self.objects.contains(name.as_ref()) {
+                        self.objects.insert(name.into_owned());
+                    }
                 }
                 Some(b'"') => {
                     let Name(text) = serde_json::from_str(text).map_err(|error| error.to_string())?;
@@ -273,6 +287,10 @@ impl Columns {
     fn value(&mut self, name: &str, text: Option<&str>, quoted: bool) -> Result<(), String> {
         let rows = self.rows;
         let Some(at) = self.at(name) else { return Ok(()) };
+        if at >= MAX_COLUMNS {
+            let remedy = "write it as a list of records, in pandas by `to_json(path, orient=\"records\")`";
+            return Err(format!("more than {MAX_COLUMNS} columns; {remedy}"));
+        }
         let column = &mut self.columns[at];
         if ArrayBuilder::len(&column.texts) > rows {
             return Err(format!("two fields make the column `{name}`"));
@@ -292,8 +310,17 @@ impl Columns {
             arrays.push(Arc::new(column.texts.finish()));
         }
         let count = RecordBatchOptions::new().with_row_count(Some(rows));
-        RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &count).map_err(|error| error.to_string())
+        let objects = self.objects.drain().map(|name| (name, OBJECT.to_owned())).collect();
+        let schema = Schema::new_with_metadata(fields, objects);
+        RecordBatch::try_new_with_options(Arc::new(schema), arrays, &count).map_err(|error| error.to_string())
     }
+}
+
+fn check_name_length(name: &str) -> Result<(), String> {
+    if name.len() > MAX_NAME_BYTES {
+        return Err(format!("the column name `{name:.40}…` is longer than {MAX_NAME_BYTES} bytes; use shorter keys"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

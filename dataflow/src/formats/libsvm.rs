@@ -1,13 +1,14 @@
 //! `label index:value …` a line, as LIBSVM, SVMlight and XGBoost have it. Feature 3 is the column `f3`; what a line leaves out is
 //! 0. The label is `label`, and the query of SVMlight's rankings `qid`.
 
-use std::io::BufRead;
+use std::collections::HashSet;
+use std::io::{BufRead, Read};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, RecordBatch, StringBuilder};
 use arrow::datatypes::{DataType, Field, Schema};
 
-use super::{BATCH_ROWS, Input, RowFormat, Rows, found};
+use super::{Input, MAX_RECORD_BYTES, RowFormat, Rows, batch_rows, found};
 
 /// The largest index of a feature: each is a column.
 const MOST_FEATURES: usize = 16_384;
@@ -44,6 +45,8 @@ struct Block {
     has_queries: bool,
     /// (row, feature, value).
     cells: Vec<(usize, usize, f64)>,
+    /// The features that occur in `cells`.
+    features: HashSet<usize>,
     rows: usize,
 }
 
@@ -53,10 +56,13 @@ impl Iterator for Lines {
     fn next(&mut self) -> Option<Self::Item> {
         let mut block = Block::default();
         let mut line = String::new();
-        while block.rows < BATCH_ROWS && !self.ended {
+        while block.rows < batch_rows(self.features.as_ref().map_or(block.features.len(), Vec::len)) && !self.ended {
             line.clear();
-            match self.file.read_line(&mut line) {
+            match self.file.by_ref().take(MAX_RECORD_BYTES as u64).read_line(&mut line) {
                 Ok(0) => self.ended = true,
+                Ok(MAX_RECORD_BYTES) => {
+                    return Some(Err(format!("line {}: longer than {} GiB", self.line + 1, MAX_RECORD_BYTES >> 30)));
+                }
                 Ok(_) => self.line += 1,
                 Err(error) => return Some(Err(error.to_string())),
             }
@@ -90,6 +96,7 @@ impl Block {
             }
             let value = value.parse().map_err(|_| format!("`{value}` is no number"))?;
             self.cells.push((self.rows, index, value));
+            self.features.insert(index);
         }
         self.has_queries |= query.is_some();
         self.queries.append_option(query);
@@ -100,7 +107,7 @@ impl Block {
     fn columns(mut self, wanted: Option<&[usize]>) -> Result<RecordBatch, String> {
         let mut features: Vec<usize> = match wanted {
             Some(wanted) => wanted.to_vec(),
-            None => self.cells.iter().map(|(_, feature, _)| *feature).collect(),
+            None => self.features.iter().copied().collect(),
         };
         features.sort_unstable();
         features.dedup();

@@ -8,16 +8,16 @@ mod delimited;
 mod json;
 mod libsvm;
 mod parquet;
+mod random_access;
 mod survey;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use async_trait::async_trait;
-use bytes::Bytes;
 use datafusion::catalog::Session;
 use datafusion::logical_expr::Expr;
 use futures::stream::{self, BoxStream};
@@ -37,6 +37,8 @@ use crate::table::OpenTable;
 use crate::text::{self, Wanted};
 use crate::types;
 use by_rows::ByRows;
+pub(crate) use random_access::FileBytes;
+use random_access::RangeReader;
 
 /// A file from its beginning on, unpacked.
 type Input = Box<dyn BufRead + Send>;
@@ -104,6 +106,15 @@ pub(crate) trait RowFormat: Sync {
     /// # Errors
     /// The file is none of the format.
     fn rows(&self, file: Input, wanted: Option<&Schema>) -> Result<Rows, String>;
+
+    /// Reads a file through the index in its footer. Returns `None` if the file is of a kind that has no footer; it is then
+    /// read by [`RowFormat::rows`].
+    ///
+    /// # Errors
+    /// The footer is missing or corrupt.
+    fn indexed_rows(&self, _file: RangeReader) -> Result<Option<Rows>, String> {
+        Ok(None)
+    }
 }
 
 /// Spark leaves files without a byte where a part has no rows.
@@ -116,11 +127,11 @@ fn with_bytes(mut files: Vec<PinnedFile>) -> Vec<PinnedFile> {
 
 /// What the job and a model's record say of a table's columns.
 pub(crate) fn wanted(table: &Table, at: &str) -> Result<Wanted, JobError> {
-    let mut declared = Vec::new();
+    let mut declared = BTreeMap::new();
     for (name, kind) in &table.schema {
         let unknown = || JobError::at(format!("{at}.schema.{name}"), format!("unknown type `{kind}`"));
         let data_type = types::parse(kind).ok_or_else(|| unknown().hint(format!("types: {}", types::DECLARABLE)))?;
-        declared.push((name.clone(), data_type));
+        declared.insert(name.clone(), data_type);
     }
     let known = table.types.iter().filter_map(|(name, kind)| Some((name.clone(), types::parse(kind)?))).collect();
     Ok(Wanted { declared, known })
@@ -128,8 +139,19 @@ pub(crate) fn wanted(table: &Table, at: &str) -> Result<Wanted, JobError> {
 
 /// Rows that are decoded at once.
 const BATCH_ROWS: usize = 8192;
+/// The most values in a decoded batch. A sparse file of a few kilobytes can otherwise expand to gigabytes.
+const BATCH_VALUES: usize = 1 << 23;
+/// The most columns of a table of text. No query may be wider.
+pub(crate) const MAX_COLUMNS: usize = 20_000;
+/// The longest JSON record or LIBSVM line. A record is held in memory as a whole.
+const MAX_RECORD_BYTES: usize = 1 << 30;
 /// Batches that may wait for whoever reads them.
 const AHEAD: usize = 2;
+
+/// Returns how many rows of a table of this width are decoded at once.
+fn batch_rows(columns: usize) -> usize {
+    (BATCH_VALUES / columns.max(1)).clamp(1, BATCH_ROWS)
+}
 
 /// Key in the metadata of fields whose text says its type by its values.
 const FOUND: &str = "found";
@@ -149,7 +171,7 @@ fn options() -> CsvOptions {
 pub(crate) fn rows(
     format: &'static dyn RowFormat,
     location: String,
-    bytes: BoxStream<'static, Result<Bytes, DataError>>,
+    bytes: FileBytes,
     schema: SchemaRef,
 ) -> BoxStream<'static, Result<RecordBatch, DataError>> {
     let wanted = Arc::clone(&schema);
@@ -161,7 +183,7 @@ pub(crate) fn rows(
 fn raw(
     format: &'static dyn RowFormat,
     location: String,
-    bytes: BoxStream<'static, Result<Bytes, DataError>>,
+    bytes: FileBytes,
     wanted: Option<SchemaRef>,
 ) -> BoxStream<'static, Result<RecordBatch, DataError>> {
     let (sender, receiver) = mpsc::channel(AHEAD);
@@ -170,17 +192,19 @@ fn raw(
         // Decoders hand errors of their input on as text: the error itself waits here.
         let broken = Arc::new(Mutex::new(None));
         let keep = Arc::clone(&broken);
-        let bytes = bytes.map_err(move |error| {
+        let remember = move |error: DataError| {
             let text = error.to_string();
             *keep.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
             io::Error::other(text)
-        });
-        let file = Box::new(SyncIoBridge::new_with_handle(StreamReader::new(bytes), runtime));
+        };
+        let (bytes, ranges) = bytes.split(runtime.clone(), remember.clone());
+        let file = Box::new(SyncIoBridge::new_with_handle(StreamReader::new(bytes.map_err(remember)), runtime));
         let error = |message: String| {
             let kept = broken.lock().unwrap_or_else(PoisonError::into_inner).take();
             kept.unwrap_or_else(|| DataError::input(&location, message))
         };
-        let rows = match format.rows(file, wanted.as_deref()) {
+        let indexed = ranges.and_then(|ranges| format.indexed_rows(ranges).transpose());
+        let rows = match indexed.unwrap_or_else(|| format.rows(file, wanted.as_deref())) {
             Ok(rows) => rows,
             Err(message) => return drop(sender.blocking_send(Err(error(message)))),
         };
@@ -209,8 +233,11 @@ fn raw(
 
 /// Rows as the table has them: its columns by name, in its types; what the file does not have is null.
 fn fitted(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, String> {
+    // Reversed, so that the first of several columns with one name wins.
+    let fields = batch.schema_ref().fields().iter().enumerate().rev();
+    let by_name: HashMap<&str, (usize, &Field)> = fields.map(|(at, field)| (field.name().as_str(), (at, &**field))).collect();
     let column = |field: &Arc<Field>| -> Result<ArrayRef, String> {
-        let Some((at, own)) = batch.schema_ref().column_with_name(field.name()) else {
+        let Some(&(at, own)) = by_name.get(field.name().as_str()) else {
             return Ok(new_null_array(field.data_type(), batch.num_rows()));
         };
         let values = batch.column(at);

@@ -1,10 +1,12 @@
 //! What columns the files of a table have together, and how many rows: one pass over all of them.
 
+use std::collections::{HashMap, HashSet};
+
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::DataType;
 use futures::TryStreamExt;
 
-use super::{FOUND, RowFormat, options, raw};
+use super::{FOUND, FileBytes, MAX_COLUMNS, RowFormat, json, options, raw};
 use crate::error::DataError;
 use crate::pin::PinnedFile;
 use crate::stores::Stores;
@@ -33,6 +35,8 @@ struct Column {
     /// Files that have it; the last one of them.
     files: usize,
     last: usize,
+    /// Whether any of its values is not null.
+    has_values: bool,
 }
 
 enum Values {
@@ -50,26 +54,31 @@ pub(crate) async fn survey(
     wanted: &Wanted,
 ) -> Result<Survey, DataError> {
     let (mut columns, mut rows, mut nested): (Vec<Column>, Vec<u64>, Vec<String>) = (Vec::new(), Vec::new(), Vec::new());
+    // The position of each column, and the names of the JSON fields that hold an object in some record.
+    let (mut places, mut objects) = (HashMap::<String, usize>::new(), HashSet::<String>::new());
     for (at, file) in files.iter_mut().enumerate() {
         if format.is_text() {
             text::pack(stores, file).await?;
         }
-        let bytes = text::text(&file.open(stores)?, &file.packing.clone().unwrap_or_default());
+        let bytes = FileBytes::of_pinned(file.open(stores)?);
         let mut batches = raw(format, file.location.clone(), bytes, None);
         let (mut count, mut within) = (0, None);
         while let Some(batch) = batches.try_next().await? {
             count += batch.num_rows() as u64;
+            let marked = batch.schema_ref().metadata().iter().filter(|(_, mark)| *mark == json::OBJECT);
+            objects.extend(marked.map(|(name, _)| name.clone()));
             for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
                 let how = field.metadata().get(FOUND).map(|how| how == "quoted");
-                let place = columns.iter().position(|column| column.name == *field.name()).unwrap_or_else(|| {
+                let place = *places.entry(field.name().clone()).or_insert_with(|| {
                     let values = match how {
                         Some(_) => Values::Found { guess: Guess::default(), quoted: true, lists: None },
                         None => Values::Typed(types::name_of(field)),
                     };
-                    columns.push(Column { name: field.name().clone(), values, files: 0, last: usize::MAX });
+                    columns.push(Column { name: field.name().clone(), values, files: 0, last: usize::MAX, has_values: false });
                     columns.len() - 1
                 });
                 let column = &mut columns[place];
+                column.has_values |= array.null_count() < array.len();
                 if column.last != at {
                     (column.last, column.files) = (at, column.files + 1);
                 }
@@ -87,11 +96,18 @@ pub(crate) async fn survey(
                 }
             }
         }
+        if format.is_text() && columns.len() > MAX_COLUMNS {
+            let message = format!("with this file the table has {} columns, at most {MAX_COLUMNS} are allowed", columns.len());
+            return Err(DataError::input(&file.location, format!("{message}; leave out the fields that are not needed")));
+        }
         rows.push(count);
         if let (1, Some(field)) = (count, within) {
             nested.push(format!("the file holds one record, and its field `{field}` a list of records; if that is the table, write it alone: jq '.{field}' {}", file.path));
         }
     }
+    // `"user": null` stands for a missing object where other records have `"user": {"age": 3}`. It makes `user_age` null and
+    // is not a column of its own, unless the job or the model that is being scored asks for one.
+    columns.retain(|column| column.has_values || !objects.contains(&column.name) || wanted.mentions(&column.name));
     // Types that a job declares are for values whose type the files leave open.
     if let Some(column) = columns.iter().find(|c| matches!(c.values, Values::Typed(_)) && wanted.declared(&c.name)) {
         let message =

@@ -73,6 +73,11 @@ pub(crate) fn without_pin(text: &str, file: &PinnedFile) -> String {
     text.replace(&format!("{}/", pin(file)), "/")
 }
 
+/// Returns whether the file behind a pinned path is converted as it is read, so that it cannot be read by range.
+pub(crate) fn is_converted(path: &Path) -> bool {
+    path.as_ref().split_once('/').and_then(|(pin, _)| parse_pin(pin)).is_some_and(|file| file.packing.is_some())
+}
+
 /// Reads a pin; the location stays empty.
 fn parse_pin(text: &str) -> Option<PinnedFile> {
     let (size, rest) = text.split_once('.')?;

@@ -19,12 +19,11 @@ use datafusion::physical_expr::projection::ProjectionExprs;
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
 use futures::{StreamExt, TryStreamExt};
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::ObjectStore;
 use sheaf_job::Format;
 
 use super::pinned;
-use crate::error::DataError;
-use crate::formats::{self, RowFormat};
+use crate::formats::{self, FileBytes, RowFormat};
 
 /// Files of one format.
 #[derive(Clone)]
@@ -109,9 +108,7 @@ impl FileOpener for Opener {
         let (store, reader, schema) = (Arc::clone(&self.store), self.reader, Arc::clone(&self.schema));
         let name = pinned::location(&self.url, &file.object_meta.location);
         Ok(Box::pin(async move {
-            let bytes = store.get(&file.object_meta.location).await?.into_stream();
-            let location = name.clone();
-            let bytes = bytes.map_err(move |error| DataError::store("read", &location, error)).boxed();
+            let bytes = FileBytes::of_object(store, file.object_meta, name.clone()).await?;
             let rows = formats::rows(reader, name, bytes, schema);
             Ok(rows.map_err(|error| DataFusionError::External(Box::new(error))).boxed())
         }))

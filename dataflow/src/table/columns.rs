@@ -1,5 +1,7 @@
 //! Columns of a table whose Parquet files may differ: by name, in types that hold the values of all.
 
+use std::collections::HashMap;
+
 use arrow::datatypes::DataType;
 
 use crate::error::DataError;
@@ -23,12 +25,18 @@ pub(crate) struct Merged {
 pub(crate) fn merged(files: &[(&PinnedFile, Vec<ColumnSpec>)]) -> Result<Merged, DataError> {
     let Some(((first, columns), rest)) = files.split_first() else { return Ok(Merged::default()) };
     let mut columns = columns.clone();
+    // The position of each column, and the number of files that have it.
+    let mut places: HashMap<String, (usize, usize)> =
+        columns.iter().enumerate().map(|(at, column)| (column.name.clone(), (at, 1))).collect();
     for (file, found) in rest {
         for column in found {
-            let Some(known) = columns.iter_mut().find(|known| known.name == column.name) else {
+            let Some((at, count)) = places.get_mut(&column.name) else {
+                places.insert(column.name.clone(), (columns.len(), 1));
                 columns.push(column.clone());
                 continue;
             };
+            *count += 1;
+            let known = &mut columns[*at];
             known.kind = common(&known.kind, &column.kind).ok_or_else(|| {
                 let message = format!(
                     "column `{}` is {}, but {} in {} or another file",
@@ -39,8 +47,7 @@ pub(crate) fn merged(files: &[(&PinnedFile, Vec<ColumnSpec>)]) -> Result<Merged,
         }
     }
     let is_uneven = files.iter().any(|(_, found)| *found != columns);
-    let lacking =
-        |column: &&ColumnSpec| files.iter().filter(|(_, found)| found.iter().all(|own| own.name != column.name)).count();
+    let lacking = |column: &&ColumnSpec| files.len().saturating_sub(places.get(&column.name).map_or(0, |(_, count)| *count));
     let warnings =
         columns.iter().filter(|_| is_uneven).map(|column| (column, lacking(&column))).filter(|(_, lacking)| *lacking > 0);
     let warnings = warnings.map(|(column, lacking)| {

@@ -1,5 +1,7 @@
 //! Which files a table means: a file, a folder or a glob, and what lies beside them.
 
+mod unsupported;
+
 use std::collections::BTreeSet;
 
 use sheaf_job::reading::Rules;
@@ -7,6 +9,7 @@ use sheaf_job::{Format, JobError, Table};
 
 use crate::error::DataError;
 use crate::stores::{self, Stores};
+use unsupported::find_unsupported;
 
 /// The files of a table.
 pub(super) struct Listed {
@@ -103,6 +106,10 @@ pub(super) async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Lis
     others.extend(beside);
     files.sort_by(|a, b| a.1.as_bytes().cmp(b.1.as_bytes()));
     if files.is_empty() {
+        let visible = others.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules));
+        if let Some(error) = find_unsupported(visible, at).filter(|_| matcher.is_none()) {
+            return Err(error.into());
+        }
         let hint = "a table is a .parquet, .csv, .json, .arrow or .avro file, a folder of such files, or a glob";
         return Err(JobError::at(at, format!("nothing found at {}", table.path)).hint(hint).into());
     }
@@ -260,6 +267,9 @@ fn ending(path: &str, rules: Rules) -> Option<Format> {
 fn format_of(names: &[&str], table: &Table, at: &str) -> Result<Format, JobError> {
     if let Some(format) = table.format {
         return Ok(format);
+    }
+    if let Some(error) = find_unsupported(names.iter().copied(), at) {
+        return Err(error);
     }
     let found: BTreeSet<_> = names.iter().map(|name| ending(name, table.rules)).collect();
     let message = match found.into_iter().collect::<Vec<_>>()[..] {

@@ -92,21 +92,22 @@ pub(super) fn columns(paths: &[&str], table: &Table, at: &str) -> Result<(Vec<Co
         }
         let texts: Vec<Option<&str>> = told.iter().map(|own| text_of(own, name)).collect();
         let wanted = formats::wanted(table, at)?;
-        let said = |all: Vec<(String, DataType)>| all.into_iter().find(|(own, _)| own == name).map(|(_, to)| to);
-        let (declared, known) = (said(wanted.declared), said(wanted.known));
+        let (declared, known) = (wanted.declared.get(name).cloned(), wanted.known.get(name).cloned());
         if let Some(to) = &declared
             && let Some(text) = misfit(&texts, to)
         {
             let message = format!("the folder `{name}={text}` is not of the type {}", types::name(to));
             return Err(JobError::at(format!("{at}.schema.{name}"), message).hint("declare utf8, or rename the folder"));
         }
-        let to = declared.or_else(|| known.filter(|to| misfit(&texts, to).is_none())).unwrap_or_else(|| kind(&texts));
+        let given = declared.or_else(|| known.filter(|to| misfit(&texts, to).is_none()));
+        let (to, mut warning) = given.map_or_else(|| infer_type(name, &texts), |to| (to, None));
         columns.push(ColumnSpec { name: name.to_owned(), kind: types::name(&to) });
         let lacking = told.iter().filter(|own| own.iter().all(|(other, _)| *other != name)).count();
         if lacking > 0 {
-            let warning = format!("{lacking} of {} files lie in no folder `{name}=…`: the column is null there", paths.len());
-            warnings.insert(name.to_owned(), warning);
+            let nulls = format!("{lacking} of {} files lie in no folder `{name}=…`: the column is null there", paths.len());
+            warning = Some(warning.map_or_else(|| nulls.clone(), |first| format!("{nulls}; {first}")));
         }
+        warnings.extend(warning.map(|warning| (name.to_owned(), warning)));
     }
     Ok((columns, warnings))
 }
@@ -139,6 +140,36 @@ pub(crate) fn folders(path: &str) -> Vec<(&str, Option<String>)> {
         Some((name, (text != NULL).then_some(text)))
     });
     told.collect()
+}
+
+/// Infers the type of a partition column. It is text where two folder names would become the same number. The warning says
+/// so, or that a value that looks like a code loses its leading zeros.
+fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) {
+    /// Months, days and days of the year are padded to fewer digits than this; postal codes and account numbers have more.
+    const CODE_DIGITS: usize = 4;
+    let inferred = kind(texts);
+    if inferred != DataType::Int64 {
+        return (inferred, None);
+    }
+    let mut spellings = BTreeMap::new();
+    for &text in texts.iter().flatten() {
+        let first = *spellings.entry(text.parse::<i64>().ok()).or_insert(text);
+        if first != text {
+            let warning = format!(
+                "column `{name}` is text, because the folders `{name}={first}` and `{name}={text}` would be the same number; \
+                 to merge them, declare `schema: {{{name}: int64}}` for the table"
+            );
+            return (DataType::Utf8, Some(warning));
+        }
+    }
+    let code = texts.iter().flatten().find(|text| text.len() >= CODE_DIGITS && text.starts_with('0'));
+    let warning = code.map(|text| {
+        format!(
+            "the folder `{name}={text}` is read as a number, without its leading zeros; to keep them, declare \
+             `schema: {{{name}: utf8}}` for the table"
+        )
+    });
+    (inferred, warning)
 }
 
 /// Whole numbers and dates where all are, else text: as Spark has it, `month=01` is a number.

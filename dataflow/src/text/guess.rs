@@ -1,5 +1,6 @@
 //! Types of columns of text: the narrowest that all values of all files have.
 
+mod accounting;
 mod likeness;
 mod spelling;
 mod together;
@@ -12,6 +13,7 @@ use sheaf_job::{CsvOptions, DateOrder};
 
 use super::value::{meant, moment, signs, whole};
 use crate::types;
+use accounting::FormattedAmounts;
 use likeness::{is_sum, looks_like};
 use spelling::{is_code, is_far, is_fraction, plain_date, plain_float, plain_int, plain_timestamp};
 pub(super) use together::{settled, taken_for_thousands};
@@ -54,6 +56,8 @@ pub(crate) struct Guess {
     /// Others that are dates or times, and the first value that is neither.
     times: u64,
     neither: Option<String>,
+    /// Others that are amounts, such as `(1,200.50)`.
+    amounts: FormattedAmounts,
     /// Words for "missing" in place of values.
     pub(super) missing: u64,
     /// Every field begins with a blank.
@@ -106,6 +110,7 @@ impl Default for Guess {
             example: None,
             times: 0,
             neither: None,
+            amounts: FormattedAmounts::default(),
             missing: 0,
             padded: true,
             sum: None,
@@ -176,6 +181,7 @@ impl Guess {
             example: self.example.take().or(next.example),
             times: self.times + next.times,
             neither: self.neither.take().or(next.neither),
+            amounts: std::mem::take(&mut self.amounts).merge(next.amounts),
             missing: self.missing + next.missing,
             padded: self.padded && next.padded,
             sum: next.sum.or(self.sum.take()),
@@ -213,6 +219,7 @@ impl Guess {
             }
         }
         if !self.float && !plain_float(value) {
+            self.amounts.see(value);
             match value.starts_with(|c: char| c.is_ascii_digit()) && moment(value).is_some() {
                 true => self.times += 1,
                 false => drop(self.neither.get_or_insert_with(|| value.chars().take(SHOWN).collect())),
@@ -350,6 +357,9 @@ impl Guess {
             return Some(format!(
                 "{subject}: `{shown}` may begin with its day or with its month; write `csv: {{dates: dmy}}` or `csv: {{dates: mdy}}` for the table"
             ));
+        }
+        if let Some(warning) = self.amounts.warning(column, self.numbers, self.numbers + self.others) {
+            return Some(warning);
         }
         if let Some(remedy) = looks_like(shown, column) {
             return Some(format!("{subject}: `{shown}`; {remedy}"));

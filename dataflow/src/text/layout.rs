@@ -111,7 +111,7 @@ pub(super) fn after(text: &[u8], lines: u32) -> &[u8] {
 }
 
 /// A reader of text that is written so.
-fn reader<'a>(text: &'a [u8], options: &CsvOptions, delimiter: u8) -> csv::Reader<&'a [u8]> {
+pub(super) fn reader<'a>(text: &'a [u8], options: &CsvOptions, delimiter: u8) -> csv::Reader<&'a [u8]> {
     csv::ReaderBuilder::new()
         .has_headers(false)
         .flexible(true)

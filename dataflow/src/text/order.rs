@@ -1,6 +1,6 @@
 //! Files of a folder whose columns are others than the table's, or stand in another order: their text is written anew with its columns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::csv::reader::Decoder;
@@ -40,11 +40,13 @@ impl Order {
     /// Of a file with some of the table's columns; `None` where it has them all in their order, or others.
     fn within(all: &[String], own: &[String], options: &CsvOptions) -> Option<Self> {
         let is_plain = options.escape.is_none() && options.comment.is_none() && options.header;
-        if !is_plain || all == own || own.iter().any(|name| !all.contains(name)) {
+        let (in_table, in_file): (HashSet<&String>, HashSet<&String>) = (all.iter().collect(), own.iter().collect());
+        if !is_plain || all == own || !in_file.is_subset(&in_table) {
             return None;
         }
-        let absent: Vec<String> = all.iter().filter(|name| !own.contains(name)).cloned().collect();
-        let places = all.iter().map(|name| own.iter().chain(&absent).position(|other| other == name)).collect::<Option<_>>()?;
+        let absent: Vec<String> = all.iter().filter(|name| !in_file.contains(name)).cloned().collect();
+        let place_of: HashMap<&String, usize> = own.iter().chain(&absent).zip(0..).collect();
+        let places = all.iter().map(|name| place_of.get(name).copied()).collect::<Option<_>>()?;
         let csv = CsvOptions { delimiter: options.delimiter, quote: options.quote, ..CsvOptions::default() };
         Some(Self { places, csv, absent })
     }
@@ -54,13 +56,14 @@ impl Order {
 /// be a title or a row: then no columns are added, and reading refuses its file.
 pub(super) fn united(headers: &[Names], options: &CsvOptions) -> Vec<Option<Order>> {
     let Some(first) = headers.first() else { return Vec::new() };
-    let belongs = |own: &Names| own.warnings == first.warnings && own.names.iter().any(|name| first.names.contains(name));
+    let mut known: HashSet<&String> = first.names.iter().collect();
+    let belongs = |own: &Names| own.warnings == first.warnings && own.names.iter().any(|name| known.contains(name));
     if !headers.iter().all(belongs) {
         return headers.iter().map(|own| Order::of(&first.names, &own.names, options)).collect();
     }
     let mut all = first.names.clone();
     for name in headers[1..].iter().flat_map(|own| &own.names) {
-        if !all.contains(name) {
+        if known.insert(name) {
             all.push(name.clone());
         }
     }

@@ -5,22 +5,51 @@ use std::fmt::Write;
 
 use serde_json::value::RawValue;
 
-use super::{Name, Record};
+use super::{MAX_RECORD_BYTES, Name, Record};
 
 type Field<'a> = (Name<'a>, &'a RawValue);
 
 /// Holds the numbers of rows that are not just counted, under the name that pandas gives them in Parquet files.
 const INDEX: &str = "\"__index_level_0__\"";
 
+/// Why a record was not rewritten as a table.
+enum NoTable {
+    /// It is an ordinary record.
+    Record,
+    /// Repeating the column names in every row would take too much memory.
+    TooLarge,
+}
+
 /// The records of a table, one after the other, if that is all that a file's only record can be.
-pub(super) fn records(record: &Record<'_>) -> Option<String> {
+///
+/// # Errors
+/// The table is too large to be rewritten in memory.
+pub(super) fn records(record: &Record<'_>) -> Result<Option<String>, String> {
+    match rewrite(record) {
+        Ok(table) => Ok(Some(table)),
+        Err(NoTable::Record) => Ok(None),
+        Err(NoTable::TooLarge) => Err("the table is too large to be read from a single JSON object; write one record per line, \
+            in pandas with `to_json(path, orient=\"records\", lines=True)`"
+            .to_owned()),
+    }
+}
+
+/// Rejects a table whose column names, repeated in every row, exceed the size limit of a record.
+fn check_size<'a>(names: impl Iterator<Item = &'a String>, rows: usize) -> Result<(), NoTable> {
+    let bytes = names.map(String::len).sum::<usize>().saturating_mul(rows);
+    if bytes > MAX_RECORD_BYTES { Err(NoTable::TooLarge) } else { Ok(()) }
+}
+
+fn rewrite(record: &Record<'_>) -> Result<String, NoTable> {
     let fields = &record.0;
     let of = |name: &str| fields.iter().find(|(Name(key), _)| key == name).map(|(_, value)| value.get());
     let is_list = |text: &str| text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));
     match &fields[..] {
-        [(_, list)] if is_list(list.get()) => return Some(list.get().to_owned()),
-        _ if of("type") == Some("\"FeatureCollection\"") => return of("features").map(str::to_owned),
-        _ if of("schema").is_some_and(|text| text.starts_with('{')) && fields.len() == 2 => return of("data").map(str::to_owned),
+        [(_, list)] if is_list(list.get()) => return Ok(list.get().to_owned()),
+        _ if of("type") == Some("\"FeatureCollection\"") => return of("features").map(str::to_owned).ok_or(NoTable::Record),
+        _ if of("schema").is_some_and(|text| text.starts_with('{')) && fields.len() == 2 => {
+            return of("data").map(str::to_owned).ok_or(NoTable::Record);
+        }
         _ => {}
     }
     if let (Some(columns), Some(data)) = (of("columns"), of("data"))
@@ -29,10 +58,10 @@ pub(super) fn records(record: &Record<'_>) -> Option<String> {
         return split(columns, data);
     }
     if fields.is_empty() || !fields.iter().all(|(_, value)| value.get().starts_with('{')) {
-        return None;
+        return Err(NoTable::Record);
     }
     if is_numbered(fields) {
-        return by_rows(fields);
+        return by_rows(fields).ok_or(NoTable::Record);
     }
     by_columns(fields)
 }
@@ -64,33 +93,35 @@ fn by_rows(fields: &[Field<'_>]) -> Option<String> {
 }
 
 /// `{"a": {"0": 1, "1": 2}, "b": {"0": 3, "1": 4}}`.
-fn by_columns(fields: &[Field<'_>]) -> Option<String> {
+fn by_columns(fields: &[Field<'_>]) -> Result<String, NoTable> {
     let columns =
         fields.iter().map(|(name, value)| Some((quoted(&name.0)?, serde_json::from_str::<Record<'_>>(value.get()).ok()?)));
-    let columns: Vec<(String, Record<'_>)> = columns.collect::<Option<_>>()?;
-    let rows = &columns.first()?.1.0;
+    let columns: Vec<(String, Record<'_>)> = columns.collect::<Option<_>>().ok_or(NoTable::Record)?;
+    let rows = &columns.first().ok_or(NoTable::Record)?.1.0;
     let alike = |column: &Record<'_>| rows.iter().map(|(name, _)| &name.0).eq(column.0.iter().map(|(name, _)| &name.0));
     if !is_numbered(rows) || !columns.iter().all(|(_, column)| alike(column)) {
-        return None;
+        return Err(NoTable::Record);
     }
+    check_size(columns.iter().map(|(name, _)| name), rows.len())?;
     let row = |(at, number): (usize, Option<&str>)| {
         record(columns.iter().map(|(name, column)| (name.as_str(), column.0[at].1.get())), number)
     };
-    Some(numbers(rows).enumerate().map(row).collect())
+    Ok(numbers(rows).enumerate().map(row).collect())
 }
 
 /// `{"columns": ["a"], "data": [[1], [2]]}`.
-fn split(columns: &str, data: &str) -> Option<String> {
-    let names: Vec<&RawValue> = serde_json::from_str(columns).ok()?;
+fn split(columns: &str, data: &str) -> Result<String, NoTable> {
+    let names: Vec<&RawValue> = serde_json::from_str(columns).map_err(|_| NoTable::Record)?;
     let names: Vec<String> = names
         .iter()
         .map(|name| if name.get().starts_with('"') { name.get().to_owned() } else { format!("{:?}", name.get()) })
         .collect();
-    let rows: Vec<Vec<&RawValue>> = serde_json::from_str(data).ok()?;
-    let fits = rows.iter().all(|row| row.len() == names.len());
-    fits.then(|| {
-        rows.iter().map(|row| record(names.iter().map(String::as_str).zip(row.iter().map(|value| value.get())), None)).collect()
-    })
+    let rows: Vec<Vec<&RawValue>> = serde_json::from_str(data).map_err(|_| NoTable::Record)?;
+    if rows.iter().any(|row| row.len() != names.len()) {
+        return Err(NoTable::Record);
+    }
+    check_size(names.iter(), rows.len())?;
+    Ok(rows.iter().map(|row| record(names.iter().map(String::as_str).zip(row.iter().map(|value| value.get())), None)).collect())
 }
 
 fn quoted(name: &str) -> Option<String> {
@@ -145,7 +176,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Option<String> {
-        records(&serde_json::from_str(text).unwrap())
+        records(&serde_json::from_str(text).unwrap()).unwrap()
     }
 
     #[test]
