@@ -7,6 +7,7 @@ pub mod chaos;
 pub mod cluster;
 pub mod data;
 pub mod evidence;
+pub mod fuzz;
 pub mod matrix;
 pub mod pages;
 pub mod process;

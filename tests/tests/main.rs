@@ -11,6 +11,7 @@ mod eyes;
 mod faults;
 mod folds;
 mod formats_same_bits;
+mod fuzz;
 mod history;
 mod lake;
 mod learners_survive;

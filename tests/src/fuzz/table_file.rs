@@ -1,0 +1,37 @@
+//! Reads an input as the file of a table, for the targets of the file formats.
+
+use sheaf_dataflow::inspect;
+use sheaf_job::Table;
+
+use super::{InputParser, ScratchStore};
+
+/// Scanning costs far more than type inference, so only inputs whose length is a multiple of this are scanned.
+const SCAN_EVERY: usize = 3;
+
+/// Returns a parser of files with this extension. A file whose types can be inferred must also be readable to its end.
+pub(super) fn open(extension: &'static str) -> InputParser {
+    let (scratch, mut number) = (ScratchStore::new(), 0_u64);
+    Box::new(move |input| {
+        // A new name keeps the cache of file metadata from answering for an earlier input.
+        number += 1;
+        let path = scratch.write(&format!("{number}.{extension}"), input);
+        let outcome = scratch.block_on(read(&scratch, &Table::at("t", &path), input.len().is_multiple_of(SCAN_EVERY)));
+        std::fs::remove_file(path).unwrap();
+        // The reader reports a panic of its decoding thread as this error.
+        assert!(!outcome.as_ref().is_err_and(|message| message.ends_with("decoding failed")), "the decoder panicked");
+        outcome
+    })
+}
+
+async fn read(scratch: &ScratchStore, table: &Table, scan: bool) -> Result<(), String> {
+    let info = inspect::inspect(&scratch.stores, table).await.map_err(|error| error.to_string())?;
+    if scan {
+        let mut head = inspect::head(&scratch.stores, table, usize::MAX >> 2).await.expect("an accepted file can be scanned");
+        let mut rows = 0;
+        while let Some(batch) = head.rows.next().await.expect("every value fits the type that was inferred") {
+            rows += batch.num_rows() as u64;
+        }
+        assert_eq!(rows, info.rows, "the scan returns the rows that were counted");
+    }
+    Ok(())
+}
