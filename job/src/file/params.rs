@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::Param;
 
 use super::Place;
-use super::read::{Grammar, Reader, join};
+use super::read::{Grammar, Reader, is_url, join};
 use super::set::is_place;
 use super::suggest::did_you_mean;
 use super::yaml::{Core, Entry, Node, Style, Yaml, core, shorten};
@@ -66,6 +66,15 @@ impl Params {
 
     /// Replaces `$name` and `${name}`; `$$` is a dollar. A text that is one parameter alone takes its type.
     pub fn substitute(&self, text: &str) -> Result<Core, Refusal> {
+        self.expand(text, false)
+    }
+
+    /// Substitutes in a path. A parameter in the value of a `column=value` folder is percent-encoded, as in Hive.
+    pub fn substitute_in_path(&self, text: &str) -> Result<Core, Refusal> {
+        self.expand(text, true)
+    }
+
+    fn expand(&self, text: &str, is_path: bool) -> Result<Core, Refusal> {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
         while let Some(at) = rest.find('$') {
@@ -100,7 +109,10 @@ impl Params {
             if at == 0 && tail.is_empty() && rest.len() == text.len() {
                 return Ok(value);
             }
-            out.push_str(&as_text(&value));
+            let before = &text[..text.len() - rest.len() + at];
+            let in_partition = is_path && before.rsplit('/').next().is_some_and(|folder| folder.contains('='));
+            let value = if in_partition { escape_partition_value(&as_text(&value), is_url(&out)) } else { as_text(&value) };
+            out.push_str(&value);
             rest = tail;
         }
         out.push_str(rest);
@@ -128,6 +140,23 @@ fn as_text(value: &Core) -> String {
         Core::Float(f) => f.to_string(),
         Core::Text(t) => t.clone(),
     }
+}
+
+/// Percent-encodes the characters that would not be read back from a partition folder. Others, such as the colons of a
+/// timestamp, stay as they are.
+fn escape_partition_value(value: &str, in_url: bool) -> String {
+    let mut out = String::with_capacity(value.len());
+    for (at, c) in value.char_indices() {
+        let starts_escape =
+            c == '%' && value.as_bytes().get(at + 1..at + 3).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
+        if starts_escape || c.is_ascii_control() || matches!(c, '/' | '*' | '?') {
+            out.push_str(&format!("%{:02X}", u32::from(c)));
+        } else {
+            out.push(c);
+        }
+    }
+    // A URL is decoded once to give the name of the folder.
+    if in_url { out.replace('%', "%25").replace('#', "%23") } else { out }
 }
 
 /// Bytes at the start of the text that make a name.

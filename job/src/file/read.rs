@@ -285,6 +285,17 @@ impl<'s> Reader<'s> {
         Some(text)
     }
 
+    /// Returns the path of an output folder, with parameters escaped where they are the value of a partition folder.
+    pub fn output_path(&mut self, node: &Node, path: &str) -> Option<String> {
+        // This records every error that the substitution can have.
+        let plain = self.name(node, path)?;
+        let Yaml::Scalar { text, .. } = &node.value else { return Some(plain) };
+        match self.params.substitute_in_path(text) {
+            Ok(Core::Text(escaped)) => Some(escaped),
+            _ => Some(plain),
+        }
+    }
+
     /// SQL: taken as written, its `$name` must be declared.
     pub fn sql(&mut self, node: &Node, path: &str) -> Option<String> {
         let Yaml::Scalar { text, style } = &node.value else {

@@ -150,7 +150,7 @@ pub fn read_model(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
 
 /// A folder that is written.
 fn folder(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<String> {
-    let text = reader.name(node, at)?;
+    let text = reader.output_path(node, at)?;
     let place = reader.place(at, node);
     if text.chars().any(char::is_control) {
         reader.error(place, at, "the path holds a control character");
