@@ -1,5 +1,5 @@
 //! `quantile_bins`: numbers as the number of their bin, of about as many training rows each, as scikit-learn's
-//! `KBinsDiscretizer` with `strategy='quantile'` and Spark's `QuantileDiscretizer`.
+//! `KBinsDiscretizer` with `strategy='quantile'`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -15,7 +15,7 @@ const CLOSEST: f64 = 1e-8;
 
 pub const STEP: Step = Step {
     name: "quantile_bins",
-    doc: "the number of the bin that a value lies in, of bins with about as many training rows each",
+    doc: "the index of a value's quantile bin. Edges are interpolated as in pandas `qcut`; Spark's `QuantileDiscretizer` uses observed values, so bins can differ",
     takes: Takes::Keys(
         &[
             COLUMNS,

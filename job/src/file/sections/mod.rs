@@ -197,10 +197,13 @@ fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
             evaluate::fit_task(reader, &job.evaluate, learner, &train.params);
         }
     } else {
-        for (key, present) in [("evaluate", fields.get("evaluate").is_some()), ("split", job.split.is_some())] {
-            if present {
-                reader.error(at(key), key, format!("`{key}` without `train`")).help("add `train`, or remove the section");
-            }
+        if fields.get("evaluate").is_some() {
+            reader.error(at("evaluate"), "evaluate", "`evaluate` without `train`").help("add `train`, or remove the section");
+        }
+        if job.split.is_some() && job.write.features.is_none() {
+            reader
+                .error(at("split"), "split", "`split` without `train`")
+                .help("add `train` or `write: {features: FOLDER}`, or remove the section");
         }
         if job.publish.is_some() {
             reader.not_yet(at("publish"), "publish", "`publish` without `train`").help("add `train`, or remove `publish`");
