@@ -1,6 +1,7 @@
 //! Rows on their way out of the program: as text cells for people, as JSON lines, CSV or Parquet for programs. Values
 //! are written in full; only the table for people is cut.
 
+mod formulas;
 mod sink;
 mod writer;
 
@@ -12,6 +13,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
+pub use formulas::escape_formulas;
 pub use sink::{Closed, Sink, write_failure};
 pub use writer::Writer;
 

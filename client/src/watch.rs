@@ -236,7 +236,8 @@ impl<'a> Viewer<'a> {
     fn step(&mut self, step: &v1::StepFinished) {
         let fresh = self.step.is_none_or(|shown| step.step > shown);
         if let (true, Some(phase), Some(loss)) = (fresh, self.current(), step.report.get("loss")) {
-            phase.step(step.step, *loss);
+            let rounds = ["trees", "epochs"].into_iter().find_map(|unit| Some((*step.report.get(unit)? as u64, unit)));
+            phase.step(step.step, *loss, rounds);
             self.step = Some(step.step);
         }
     }

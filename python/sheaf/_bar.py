@@ -43,7 +43,9 @@ def line(told: dict[str, Any]) -> str:
     elif done:
         parts.append(f"{done:,} {told['unit']}")
     if "step" in told:
-        parts.append(f"step {told['step']:,}, loss {told['loss']:.4g}")
+        rounds = [f"{told[unit]:,} {unit}" for unit in ("trees", "epochs") if unit in told]
+        parts.extend(rounds or [f"step {told['step']:,}"])
+        parts.append(f"loss {told['loss']:.4g}")
     return f"{told['phase']} {', '.join(parts) or '…'}"
 
 

@@ -15,7 +15,7 @@ pub enum RowFormat {
     Table,
     /// One JSON object a line
     Json,
-    /// A header and a line a row (RFC 4180); null is an empty field
+    /// A header and a line a row (RFC 4180); null is an empty field. For spreadsheets, add --csv-safe
     Csv,
     /// Apache Parquet, into a file or a pipe
     Parquet,
@@ -98,6 +98,9 @@ pub struct SqlArgs {
     /// File to write; it appears once all rows are in it
     #[arg(long, value_name = "FILE", conflicts_with = "explain")]
     pub to: Option<PathBuf>,
+    /// With CSV output, puts an apostrophe before text that a spreadsheet would read as a formula, such as =SUM(1)
+    #[arg(long)]
+    pub csv_safe: bool,
     /// At most so many rows; 0: all [default: 1000 for a table, else all]
     #[arg(long, value_name = "ROWS")]
     pub limit: Option<u64>,
@@ -237,6 +240,9 @@ pub struct HeadArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table", value_name = "FORMAT")]
     pub output: RowFormat,
+    /// With CSV output, puts an apostrophe before text that a spreadsheet would read as a formula, such as =SUM(1)
+    #[arg(long)]
+    pub csv_safe: bool,
 }
 
 /// What a job makes of its data.

@@ -9,11 +9,13 @@ use arrow::datatypes::SchemaRef;
 use crate::cli::RowFormat;
 use crate::failure::Failure;
 use crate::render::{Look, format, rows_table};
-use crate::rows::{Cells, Closed, Sink, Writer, write_failure};
+use crate::rows::{Cells, Closed, Sink, Writer, escape_formulas, write_failure};
 
 /// Takes rows in.
 pub struct Answer {
     format: RowFormat,
+    /// Whether text that a spreadsheet would evaluate is escaped.
+    csv_safe: bool,
     state: State,
     closed: Closed,
 }
@@ -48,7 +50,15 @@ impl Answer {
         }
         let sink = to.map_or_else(|| Ok(Sink::stdout()), Sink::file)?;
         let closed = sink.closed();
-        Ok(Self { format, state: State::Waiting(sink), closed })
+        Ok(Self { format, csv_safe: false, state: State::Waiting(sink), closed })
+    }
+
+    /// Applies the `--csv-safe` flag, which only CSV output accepts.
+    pub fn with_csv_safe(self, csv_safe: bool) -> Result<Self, Failure> {
+        if csv_safe && self.format != RowFormat::Csv {
+            return Err(Failure::usage("--csv-safe only applies to CSV output; add `-o csv`, or remove the flag"));
+        }
+        Ok(Self { csv_safe, ..self })
     }
 
     /// The columns are known; said again, it changes nothing.
@@ -59,7 +69,13 @@ impl Answer {
         let State::Waiting(sink) = std::mem::replace(&mut self.state, State::Broken) else { return Ok(()) };
         self.state = match self.format {
             RowFormat::Table => State::Table(sink, Cells::new(schema)),
-            format => self.or_gone(Writer::new(format, schema, sink))?.map_or(State::Broken, State::Writing),
+            format => {
+                let schema = match self.csv_safe {
+                    true => escape_formulas(&RecordBatch::new_empty(SchemaRef::clone(schema))).map_err(write_failure)?.schema(),
+                    false => SchemaRef::clone(schema),
+                };
+                self.or_gone(Writer::new(format, &schema, sink))?.map_or(State::Broken, State::Writing)
+            }
         };
         Ok(())
     }
@@ -69,6 +85,9 @@ impl Answer {
         self.start(&rows.schema())?;
         let added = match &mut self.state {
             State::Table(_, cells) => cells.add(rows).map_err(write_failure),
+            State::Writing(writer) if self.csv_safe => {
+                escape_formulas(rows).map_err(write_failure).and_then(|rows| writer.write(&rows))
+            }
             State::Writing(writer) => writer.write(rows),
             State::Waiting(_) | State::Broken => Ok(()),
         };

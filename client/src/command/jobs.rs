@@ -10,7 +10,7 @@ use sheaf_records::exit::Exit;
 use super::run::write_report;
 use super::submit::estimate_json;
 pub use super::submit::watch;
-use super::{print, print_json, within};
+use super::{print, print_json, print_raw, within};
 use crate::cli::{CancelArgs, Format, JobsListArgs, LogsArgs, ReportArgs, ShowJobArgs};
 use crate::connect::{connect, place};
 use crate::embedded::Client;
@@ -172,7 +172,7 @@ impl Printer {
         }
         if LEVELS.iter().position(|level| *level == line.level).is_none_or(|level| level >= self.least) {
             match self.output {
-                Format::Json => print(&line_json(&line).to_string())?,
+                Format::Json => print_raw(&line_json(&line).to_string())?,
                 Format::Table => print(&log_line(&line))?,
             };
         }

@@ -19,9 +19,10 @@ use sheaf_records::order::pin_now;
 use super::answer::{Answer, Outcome};
 use super::scored::root_of;
 use super::setup::Loaded;
-use super::{print, print_json, setup};
+use super::{print, print_json, print_warning, setup};
 use crate::cli::{AfterArgs, DataSchemaArgs, FileArgs, Format, HeadArgs, LookArgs, Stage};
 use crate::failure::Failure;
+use crate::render::escape::{escape_message, escape_value};
 use crate::render::{Align, Look, format, table};
 
 /// Prepared rows over whose training rows the steps of a look are fitted, unless another number is asked for.
@@ -33,6 +34,7 @@ const MOST_JOB_BYTES: usize = 1 << 20;
 /// Shows the first rows.
 pub async fn head(args: HeadArgs) -> Result<Exit, Failure> {
     let began = std::time::Instant::now();
+    let mut answer = Answer::new(args.output, None)?.with_csv_safe(args.csv_safe)?;
     let data = Data::open(&args.look)?;
     let mut rows = match stage(&args.after)? {
         Some(Stage::Prepare) => data.prepared(args.rows).await?,
@@ -42,14 +44,13 @@ pub async fn head(args: HeadArgs) -> Result<Exit, Failure> {
             let head = inspect::head(&data.stores, &table, args.rows as usize).await.map_err(|e| data.show(e))?;
             if !head.unreadable.is_empty() {
                 let names: Vec<_> = head.unreadable.iter().map(|c| format!("{} ({})", c.name, c.kind)).collect();
-                eprintln!("left out, as no query can read them: {}", names.join(", "));
+                eprintln!("left out, as no query can read them: {}", escape_value(&names.join(", ")));
             }
             head.rows
         }
     };
-    let mut answer = Answer::new(args.output, None)?;
     let count = pour(&mut rows, &mut answer, &data).await?;
-    rows.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    rows.warnings.iter().for_each(|warning| print_warning(warning));
     answer.finish(&Outcome { rows: count, more: false, seconds: began.elapsed().as_secs_f64() })?;
     Ok(Exit::Done)
 }
@@ -84,8 +85,8 @@ pub async fn schema(args: DataSchemaArgs) -> Result<Exit, Failure> {
             print_json(&value)
         }
         Format::Table => {
-            info.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-            print(&described(&table.path, &info, &Look::stdout()))
+            info.warnings.iter().for_each(|warning| print_warning(warning));
+            print(&escape_message(&described(&table.path, &info, &Look::stdout())))
         }
     }
 }
@@ -142,7 +143,7 @@ impl Features {
     /// Tells over which rows the steps were fitted, and what deserves attention.
     fn tell(&self) {
         eprintln!("{}", fitted_over(&self.0.fitted));
-        self.0.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        self.0.warnings.iter().for_each(|warning| print_warning(warning));
     }
 }
 

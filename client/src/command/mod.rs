@@ -44,6 +44,7 @@ use crate::cli::{Cli, ClusterCommand, Command, DataCommand, Format, JobsCommand,
 use crate::embedded::STORES_VARIABLE;
 use crate::failure::Failure;
 use crate::render::Look;
+use crate::render::escape::{escape_message, escape_styled};
 
 /// Runs a command to its exit code.
 pub fn dispatch(cli: Cli) -> Exit {
@@ -52,7 +53,7 @@ pub fn dispatch(cli: Cli) -> Exit {
         Ok(exit) => exit,
         Err(failure) => {
             if !failure.message.is_empty() {
-                eprintln!("error: {}", failure.message);
+                eprintln!("error: {}", escape_message(&failure.message));
             }
             failure.exit
         }
@@ -162,11 +163,23 @@ fn show(
 /// Prints one JSON value on standard output.
 fn print_json(value: &serde_json::Value) -> Result<Exit, Failure> {
     let text = serde_json::to_string_pretty(value).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
-    print(&text)
+    print_raw(&text)
 }
 
-/// Prints text on standard output. A reader that went away (`| head`) is no error.
+/// Prints a warning on standard error, with control characters escaped.
+fn print_warning(warning: &str) {
+    eprintln!("warning: {}", escape_message(warning));
+}
+
+/// Prints text for users on standard output, with control characters escaped.
 fn print(text: &str) -> Result<Exit, Failure> {
+    // Checked first because a log prints many lines, and `Look::stdout` queries the terminal.
+    let styled = text.contains('\u{1b}') && Look::stdout().color;
+    if styled { print_raw(&escape_styled(text)) } else { print_raw(&escape_message(text)) }
+}
+
+/// Prints text on standard output as it is. A reader that went away (`| head`) is no error.
+fn print_raw(text: &str) -> Result<Exit, Failure> {
     use std::io::Write as _;
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => {

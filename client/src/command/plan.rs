@@ -10,6 +10,7 @@ use sheaf_records::registry::Registry;
 use super::{print, print_json, setup};
 use crate::cli::{Format, PlanArgs};
 use crate::failure::Failure;
+use crate::render::escape::escape_message;
 use crate::render::{Align, Look, format, table};
 
 /// Plans a job file.
@@ -34,7 +35,7 @@ pub async fn plan(args: PlanArgs) -> Result<Exit, Failure> {
             }
             print_json(&all)
         }
-        Format::Table => print(&text(&plan, history, args.sql, &Look::stdout())),
+        Format::Table => print(&escape_message(&text(&plan, history, args.sql, &Look::stdout()))),
     }
 }
 

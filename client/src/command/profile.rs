@@ -21,6 +21,7 @@ use super::scored::root_of;
 use super::{print, print_json, setup, sql};
 use crate::cli::{FileArgs, Format, ProfileArgs};
 use crate::failure::Failure;
+use crate::render::escape::{escape_message, escape_value};
 use crate::render::{Align, Look, format, plot, table};
 
 /// Values of a column whose rows are described by themselves.
@@ -70,7 +71,7 @@ pub async fn profile(args: ProfileArgs) -> Result<Exit, Failure> {
             let look = Look::stdout();
             let mut out = text(&described, target.as_deref(), &look);
             groups.iter().for_each(|(value, rows)| out += &format!("\n{by} = {value}: {}", text(rows, target.as_deref(), &look)));
-            print(&out)
+            print(&escape_message(&out))
         }
     }
 }
@@ -222,7 +223,7 @@ fn frequent(column: &ColumnProfile) -> String {
             Value::Number(x) => value(column, *x),
             Value::Text(text) => String::from_utf8_lossy(&text.0).into_owned(),
         };
-        format!("{name} {}", format::percent(met.rows as f64 / column.sampled.max(1) as f64))
+        format!("{} {}", escape_value(&name), format::percent(met.rows as f64 / column.sampled.max(1) as f64))
     };
     column.top.iter().take(3).map(one).collect::<Vec<_>>().join(", ")
 }

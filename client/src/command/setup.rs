@@ -14,6 +14,7 @@ use sheaf_records::fault::Fault;
 use crate::cli::{ClusterArgs, FileArgs, StoreArgs};
 use crate::embedded::EmbeddedOptions;
 use crate::failure::{Failure, exit_of};
+use crate::render::escape::escape_message;
 
 /// What allows more to a command that reads here.
 const HERE: &str = "allow its folder or bucket with `--allow-root DIR` or `--allow-root s3://BUCKET`; access that the tools of the \
@@ -51,7 +52,7 @@ pub fn load(args: &FileArgs) -> Result<Loaded, Failure> {
     match file::read(&source, &overrides) {
         Ok(file) => {
             for note in &file.notes {
-                eprintln!("note: {name}:{}:{}: {}", note.line, note.column, note.message);
+                eprintln!("note: {name}:{}:{}: {}", note.line, note.column, escape_message(&note.message));
             }
             Ok(Loaded { source, file, folder, env: env.try_iter().collect() })
         }

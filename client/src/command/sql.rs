@@ -17,7 +17,7 @@ use super::answer::{Answer, Outcome};
 use super::run::domain_error;
 use super::scored::root_of;
 use super::upload::PendingUpload;
-use super::{print, print_json, setup};
+use super::{print, print_json, print_warning, setup};
 use crate::cli::{RowFormat, SqlArgs, TextArgs};
 use crate::connect::{connect_to_ask, place};
 use crate::embedded::{Embedded, QueryClient};
@@ -40,7 +40,11 @@ pub async fn sql(args: SqlArgs) -> Result<Exit, Failure> {
     let request = request(&args, format)?;
     let upload = args.to.as_deref().map(PendingUpload::prepare).transpose()?.flatten();
     let to = upload.as_ref().map(PendingUpload::local_file).or_else(|| args.to.clone());
-    let mut answer = if args.explain { Answer::new(RowFormat::Table, None)? } else { Answer::new(format, to.as_deref())? };
+    let mut answer = if args.explain {
+        Answer::new(RowFormat::Table, None)?
+    } else {
+        Answer::new(format, to.as_deref())?.with_csv_safe(args.csv_safe)?
+    };
     match ask(&args, request, &mut answer, &progress(&args, format)).await? {
         End::Plan(plan) if format == RowFormat::Json => print_json(&json!({"plan": plan})),
         End::Plan(plan) => print(&plan),
@@ -82,7 +86,7 @@ fn finish(args: &SqlArgs, answer: Answer, end: &v1::QueryEnd) -> Result<Exit, Fa
     let more = end.cut() == v1::QueryCut::Rows;
     answer.finish(&Outcome { rows: end.rows, more, seconds: end.seconds })?;
     if !args.quiet {
-        end.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        end.warnings.iter().for_each(|warning| print_warning(warning));
     }
     Ok(Exit::Done)
 }

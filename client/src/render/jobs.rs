@@ -3,6 +3,7 @@
 use serde_json::Value;
 use sheaf_proto::v1;
 
+use super::escape::escape_message;
 use super::queries::{stage_now, stage_section};
 use super::{Align, Look, Mark, facts, format, job_result, table, timing};
 
@@ -96,7 +97,7 @@ fn progress(p: &v1::JobProgress) -> Option<String> {
 pub fn job_card(job: &v1::JobSummary, result: Option<&Value>, now_ms: u64, look: &Look) -> String {
     let mut out = String::new();
     if !job.error.is_empty() {
-        out.push_str(&format!("{} {}\n\n", look.mark(Mark::Bad), job.error));
+        out.push_str(&format!("{} {}\n\n", look.mark(Mark::Bad), escape_message(&job.error)));
     }
     out.push_str(&format!("{}\n", look.bold(&format!("Job {}", job.job))));
     out.push_str(&facts(&known(job, now_ms), look));
@@ -197,7 +198,7 @@ pub fn log_line(line: &v1::LogLine) -> String {
         out.push_str(&format!(" worker {worker}"));
     }
     let colon = if out.ends_with(&line.level) || out.ends_with(' ') { "" } else { ":" };
-    out.push_str(&format!("{colon} {}", line.text));
+    out.push_str(&format!("{colon} {}", escape_message(&line.text)));
     out
 }
 

@@ -5,6 +5,7 @@ pub mod at_work;
 mod checks;
 mod classes;
 pub mod compared;
+pub mod escape;
 pub mod findings;
 pub mod format;
 pub mod jobs;
@@ -22,12 +23,19 @@ mod value;
 
 use std::io::IsTerminal;
 
+use self::escape::escape_message;
 pub use self::models::{model_card, models_table};
 pub use self::progress::{Phase, Progress};
 pub use self::report::job_result;
 pub use self::rows::rows_table;
 pub use self::tables::{Align, facts, table};
 pub use self::timing::{conclusion, timing};
+
+const BOLD: &str = "\u{1b}[1m";
+const RED: &str = "\u{1b}[31m";
+const GREEN: &str = "\u{1b}[32m";
+const YELLOW: &str = "\u{1b}[33m";
+const RESET: &str = "\u{1b}[0m";
 
 /// Where text goes to: how wide, and with what means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,20 +68,21 @@ impl Look {
     }
 
     fn paint(&self, text: &str, code: &str) -> String {
-        if self.color { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
+        let text = escape_message(text);
+        if self.color { format!("{code}{text}{RESET}") } else { text.into_owned() }
     }
 
     /// A heading.
     fn bold(&self, text: &str) -> String {
-        self.paint(text, "1")
+        self.paint(text, BOLD)
     }
 
     /// The mark of something that holds, warns or is broken.
     fn mark(&self, mark: Mark) -> String {
         let (plain, sign, code) = match mark {
-            Mark::Good => ("ok  ", "✓", "32"),
-            Mark::Warn => ("warn", "!", "33"),
-            Mark::Bad => ("FAIL", "✗", "31"),
+            Mark::Good => ("ok  ", "✓", GREEN),
+            Mark::Warn => ("warn", "!", YELLOW),
+            Mark::Bad => ("FAIL", "✗", RED),
         };
         if self.plain { plain.to_owned() } else { self.paint(sign, code) }
     }
@@ -94,7 +103,7 @@ fn wrap(text: &str, width: usize, indent: usize) -> String {
     for paragraph in text.lines() {
         let mut line = if lines.is_empty() { String::new() } else { " ".repeat(indent) };
         let mut empty = true;
-        for word in paragraph.split_whitespace() {
+        for word in paragraph.split_whitespace().map(escape_message) {
             if !empty && line.chars().count() + 1 + word.chars().count() > width {
                 lines.push(std::mem::replace(&mut line, " ".repeat(indent)));
                 empty = true;
@@ -102,7 +111,7 @@ fn wrap(text: &str, width: usize, indent: usize) -> String {
             if !empty {
                 line.push(' ');
             }
-            line.push_str(word);
+            line.push_str(&word);
             empty = false;
         }
         lines.push(line);

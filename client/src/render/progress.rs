@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
+use super::escape::{escape_message, escape_value};
 use super::{Look, format, plot};
 
 /// Least time between two lines of a phase in a log.
@@ -70,7 +71,7 @@ impl Progress {
     /// Starts a phase: `total` of `unit` (`rows`, `steps` …) are to be done, if that is known.
     pub fn phase(&self, name: &str, total: Option<u64>, unit: &'static str) -> Phase {
         let state = Arc::new(Mutex::new(State { total, ..State::default() }));
-        let inner = Inner { name: name.to_owned(), unit, started: Instant::now(), output: self.0.clone() };
+        let inner = Inner { name: escape_value(name).into_owned(), unit, started: Instant::now(), output: self.0.clone() };
         let bar = match &self.0 {
             Output::Bars(bars) => Some(bars.add(new_bar(&inner, &state))),
             Output::Lines(_) | Output::Quiet => None,
@@ -87,8 +88,8 @@ impl Progress {
     pub fn note(&self, text: &str) {
         match &self.0 {
             // A terminal that went away is no reason to stop the job.
-            Output::Bars(bars) => drop(bars.println(text)),
-            Output::Lines(writer) => write_line(writer, text),
+            Output::Bars(bars) => drop(bars.println(escape_message(text))),
+            Output::Lines(writer) => write_line(writer, &escape_message(text)),
             Output::Objects(writer) => write_line(writer, &told::note(text)),
             Output::Quiet => {}
         }
@@ -118,6 +119,8 @@ struct State {
     rows: u64,
     workers: u32,
     step: Option<(u64, f64)>,
+    /// Completed trees or epochs, with that unit. Each takes several steps.
+    rounds: Option<(u64, &'static str)>,
     last_line: Option<Instant>,
     finished: bool,
 }
@@ -150,9 +153,9 @@ impl Phase {
         self.change(|state| (state.rows, state.workers) = (rows, workers));
     }
 
-    /// A training step ended with this loss.
-    pub fn step(&self, step: u64, loss: f64) {
-        self.change(|state| state.step = Some((step, loss)));
+    /// A training step ended with this loss. `rounds` counts the completed `trees` or `epochs` of learners that have them.
+    pub fn step(&self, step: u64, loss: f64, rounds: Option<(u64, &'static str)>) {
+        self.change(|state| (state.step, state.rounds) = (Some((step, loss)), rounds));
     }
 
     /// The phase is over.
@@ -241,7 +244,9 @@ fn write_line(writer: &Mutex<Box<dyn Write + Send>>, line: &str) {
 }
 
 fn step_text(state: &State) -> String {
-    state.step.map(|(step, loss)| format!("step {step}, loss {}", format::number(loss))).unwrap_or_default()
+    let Some((step, loss)) = state.step else { return String::new() };
+    let done = state.rounds.map_or_else(|| format!("step {step}"), |(count, unit)| amount(count, unit));
+    format!("{done}, loss {}", format::number(loss))
 }
 
 /// `prepare: 250,000 of 1,000,000 rows (25 %), 310,000 rows/s`, `train: step 12, loss 0.0123, 20 steps/s`.
@@ -272,8 +277,8 @@ fn finished_line(phase: &Inner, state: &State, seconds: f64) -> String {
 /// Adds how fast it goes: steps if there are any, each of which goes over all shards, else what is done; then
 /// rows, where they are known.
 fn with_rate(line: String, phase: &Inner, state: &State, seconds: f64) -> String {
-    let rate = match state.step {
-        Some((step, _)) => format::rate(step, seconds, "steps"),
+    let rate = match state.rounds.or(state.step.map(|(step, _)| (step, "steps"))) {
+        Some((count, unit)) => format::rate(count, seconds, unit),
         None if state.done > 0 && state.rows == 0 => format::rate(state.done, seconds, phase.unit),
         None => String::new(),
     };

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use sheaf_proto::v1;
 
+use super::escape::escape_message;
 use super::jobs::{short, when};
 use super::{Align, Look, Mark, facts, format, table};
 
@@ -28,7 +29,7 @@ pub fn question_table(questions: &[v1::QuestionSummary], now_ms: u64, look: &Loo
 /// All that is known of a question; what went wrong stands on top.
 pub fn question_card(question: &v1::QuestionSummary, now_ms: u64, look: &Look) -> String {
     let failed = !question.error.is_empty();
-    let error = if failed { format!("{} {}\n\n", look.mark(Mark::Bad), question.error) } else { String::new() };
+    let error = if failed { format!("{} {}\n\n", look.mark(Mark::Bad), escape_message(&question.error)) } else { String::new() };
     let known = [
         ("state", question.state.clone()),
         ("asked by", format!("{} from {}", who(question), question.address)),

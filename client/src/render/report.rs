@@ -3,13 +3,14 @@
 //! Keys read, all optional: `job`, `name`, `state`, `error`, `model {name, version, sha256}` (or
 //! `{reference, sha256}`), `metrics {segment: {metric: value}}`, `undefined {segment: {metric: reason}}`,
 //! `classes` and `confusion` (see [`super::classes`]), `rows {prepared, segment: n}`, `limits [{name, min, max, value, passed}]`, `folds {count, metrics {metric: {mean, std, values}}}`, `checks` (see [`super::checks`]), `phases [{name, seconds, rows}]`, `work [..]` (see
-//! [`super::timing`]), `training {iterations, converged, loss: [..], validation_loss: [..]}`,
+//! [`super::timing`]), `training {iterations, converged, unit, early_stopping, loss: [..], validation_loss: [..]}`,
 //! `outputs`, `warnings [text]`, `store`.
 
 use std::path::Path;
 
 use serde_json::Value;
 
+use super::escape::escape_value;
 use super::tables::{self, Align};
 use super::value::{count, entries, list, number, shown, text};
 use super::{Look, Mark, checks, classes, findings, format, plot, wrap};
@@ -150,7 +151,7 @@ fn folds(result: &Value, look: &Look) -> Option<String> {
 fn limits(result: &Value, look: &Look) -> Option<String> {
     let line = |limit: &Value| {
         let passed = limit.get("passed").and_then(Value::as_bool).unwrap_or(false);
-        let name = text(limit, "name").unwrap_or("?");
+        let name = escape_value(text(limit, "name").unwrap_or("?"));
         let bound = |key: &str, sign: &str| match text(limit, "model") {
             Some(model) => number(limit, key).map(|n| format!("{sign} {} ({model})", format::number(n))),
             None => number(limit, key).map(|n| format!("{sign} {n}")),
@@ -170,10 +171,16 @@ fn training(result: &Value, look: &Look) -> Option<String> {
     let training = result.get("training")?;
     let losses: Vec<f64> = list(training, "loss").iter().map(|l| l.as_f64().unwrap_or(f64::NAN)).collect();
     let mut facts = Vec::new();
+    // Learners that count trees or epochs stop at a limit; they have no convergence criterion.
+    let unit = text(training, "unit");
     if let Some(iterations) = count(training, "iterations") {
-        facts.push(format!("{} iterations", format::count(iterations)));
+        let unit = unit.unwrap_or("iterations");
+        facts.push(format!("{} {}", format::count(iterations), if iterations == 1 { unit.trim_end_matches('s') } else { unit }));
     }
-    if let Some(converged) = training.get("converged").and_then(Value::as_bool) {
+    if training["early_stopping"] == true {
+        facts.push("chosen by early stopping".to_owned());
+    }
+    if let (Some(converged), None) = (training["converged"].as_bool(), unit) {
         facts.push(if converged { "converged" } else { "did not converge" }.to_owned());
     }
     if let (Some(first), Some(last)) = (losses.first(), losses.last()) {

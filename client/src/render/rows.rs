@@ -1,6 +1,7 @@
 //! Rows for people: a line a row, cut to the width of the terminal. Numbers and times are never cut; columns that find no
 //! room are named below. Text cannot move the cursor: what does not print is escaped.
 
+use super::escape::escape_value;
 use super::tables::{self, Align};
 use super::{Look, wrap};
 use crate::rows::Cells;
@@ -23,7 +24,7 @@ pub fn rows_table(cells: &Cells, look: &Look) -> String {
         return String::new();
     }
     let texts: Vec<Vec<String>> = cells.rows.iter().map(|row| row.iter().map(|cell| shown(cell.as_deref())).collect()).collect();
-    let names: Vec<String> = cells.columns.iter().map(|column| escaped(&column.name)).collect();
+    let names: Vec<String> = cells.columns.iter().map(|column| escape_value(&column.name).into_owned()).collect();
     // One space before the first and after the last.
     let widths = fit(natural(cells, &names, &texts), look.width.saturating_sub(2) + SPACE);
     let align = |numeric| if numeric { Align::Right } else { Align::Whole };
@@ -79,21 +80,8 @@ fn shown(cell: Option<&str>) -> String {
     match cell {
         None => NULL.to_owned(),
         Some(NULL) => format!("\"{NULL}\""),
-        Some(text) => escaped(text),
+        Some(text) => escape_value(text).into_owned(),
     }
-}
-
-fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        // Marks that turn the direction of writing could make a row show what it does not say.
-        let turns = matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        match c.is_control() || turns {
-            true => out.extend(c.escape_default()),
-            false => out.push(c),
-        }
-    }
-    out
 }
 
 fn length(text: &str) -> usize {

@@ -3,6 +3,7 @@
 use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, presets};
 
 use super::Look;
+use super::escape::{escape_message, escape_value};
 
 /// How a column stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,9 +28,11 @@ pub fn table(look: &Look, columns: &[(&str, Align)], rows: &[Vec<String>]) -> St
     for part in [TableComponent::HeaderLines, TableComponent::MiddleHeaderIntersections] {
         table.set_style(part, line);
     }
-    table.set_header(columns.iter().map(|(name, align)| Cell::new(name).set_alignment(alignment(*align))));
+    table.set_header(columns.iter().map(|(name, align)| Cell::new(escape_value(name)).set_alignment(alignment(*align))));
     for row in rows {
-        table.add_row(row.iter().zip(columns).map(|(text, (_, align))| Cell::new(text).set_alignment(alignment(*align))));
+        table.add_row(
+            row.iter().zip(columns).map(|(text, (_, align))| Cell::new(escape_message(text)).set_alignment(alignment(*align))),
+        );
     }
     for (column, (_, align)) in table.column_iter_mut().zip(columns) {
         if *align == Align::Whole {
@@ -48,9 +51,9 @@ fn alignment(align: Align) -> CellAlignment {
 
 /// Lines of `name  value` with the values under each other, indented by two. Ends with a line break.
 pub fn facts(facts: &[(String, String)], look: &Look) -> String {
-    let names = facts.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
+    let names = facts.iter().map(|(name, _)| escape_value(name).chars().count()).max().unwrap_or(0);
     let line = |(name, value): &(String, String)| {
-        let indent = names + 4;
+        let (name, indent) = (escape_value(name), names + 4);
         let text = super::wrap(value, look.width.saturating_sub(indent).max(20), 0);
         let text = text.replace('\n', &format!("\n{}", " ".repeat(indent)));
         format!("  {name}{}  {text}\n", " ".repeat(names - name.chars().count()))

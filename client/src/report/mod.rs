@@ -198,7 +198,11 @@ fn training(result: &Value) -> Option<String> {
     let said = |key: &str, name: &str| {
         training.get(key).filter(|value| !value.is_null() && !value.is_array()).map(|value| vec![name.to_owned(), plain(value)])
     };
-    let rows: Vec<Vec<String>> = [said("iterations", "steps"), said("converged", "converged")].into_iter().flatten().collect();
+    let rows = match training["unit"].as_str() {
+        Some(unit) => [said("iterations", unit), said("early_stopping", "early stopping")],
+        None => [said("iterations", "steps"), said("converged", "converged")],
+    };
+    let rows: Vec<Vec<String>> = rows.into_iter().flatten().collect();
     let facts = table(&[("", false), ("", false)], &rows).unwrap_or_default();
     charts_of([figure("Loss by step", drawn)]).map(|charts| charts + &facts)
 }

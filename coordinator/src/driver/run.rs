@@ -14,7 +14,7 @@ use sheaf_job::{ExportFormat, Job, Publish, Severity, Train};
 use sheaf_learn::algorithm::Report as StepReport;
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::metrics::MetricsOutput;
-use sheaf_learn::model::{Fitted, Task};
+use sheaf_learn::model::{Fitted, Model, Task};
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry;
 use sheaf_learn::shard::{FeatureKind, Schema};
@@ -81,8 +81,9 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
         report.folds = folds::validate(driver, job, train, rows, &pipeline).await?;
     }
     let params = trained_with(job, train, report.folds.as_ref());
+    let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
     let trained = learn(driver, job, (train, params), &pipeline, &dataset, earlier.as_ref()).await?;
-    report.training = trained.summary();
+    report.training = trained.summary(train, early_stopping);
     let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
     let mut artifact = Artifact::new(pipeline.for_scoring(), model);
     artifact.expected = trained.fitted.expected;
@@ -290,9 +291,15 @@ impl Trained {
     }
 
     /// What the result object says of it.
-    fn summary(&self) -> Value {
+    fn summary(&self, train: &Train, early_stopping: bool) -> Value {
         let Fitted { iterations, converged, .. } = self.fitted;
         let mut out = json!({"iterations": iterations, "converged": converged, "loss": self.losses});
+        // Trees and epochs are counted up to a limit; such learners have no convergence criterion.
+        let counted = registry::learner(&train.algorithm).ok().and_then(registry::Entry::effort).map(|param| param.name);
+        if let Some(unit) = counted.or(matches!(self.fitted.model, Model::Trees(_)).then_some("trees")) {
+            out["unit"] = json!(unit);
+            out["early_stopping"] = json!(early_stopping);
+        }
         if !self.validation_losses.is_empty() {
             out["validation_loss"] = json!(self.validation_losses);
         }

@@ -41,7 +41,8 @@ fn object(phase: &Inner, state: &State, is: &str) -> String {
         ("step", step),
         ("loss", loss),
     ];
-    let known = facts.into_iter().filter_map(|(name, fact)| Some((name.to_owned(), fact?)));
+    let rounds = state.rounds.map(|(count, unit)| (unit, Some(json!(count))));
+    let known = facts.into_iter().chain(rounds).filter_map(|(name, fact)| Some((name.to_owned(), fact?)));
     Value::Object(known.collect::<Map<_, _>>()).to_string()
 }
 
@@ -57,7 +58,7 @@ mod tests {
         let caught = Caught::default();
         let progress = Progress::objects(Box::new(caught.clone()));
         let train = progress.phase("train", Some(31), "shards");
-        train.step(12, 0.5);
+        train.step(12, 0.5, Some((3, "trees")));
         train.set_rows(800, 2);
         train.finish();
         drop(progress.phase("score", None, "rows"));
@@ -67,7 +68,7 @@ mod tests {
         assert_eq!(states.first(), Some(&"running"));
         assert_eq!(states[states.len() - 4..], ["finished", "running", "broken_off", "note"]);
         let end = &told[told.len() - 4];
-        let expected = json!({"phase": "train", "total": 31, "step": 12, "loss": 0.5, "rows": 800, "workers": 2});
+        let expected = json!({"phase": "train", "total": 31, "step": 12, "trees": 3, "loss": 0.5, "rows": 800, "workers": 2});
         assert!(expected.as_object().unwrap().iter().all(|(name, fact)| end[name] == *fact), "{end}");
         assert_eq!(told.last().unwrap()["note"], "a \"note\"");
     }
