@@ -5,6 +5,8 @@ use std::fmt::Write as _;
 use serde_json::json;
 use sheaf_job::CsvOptions;
 
+use crate::render::escape::is_unprintable;
+
 /// A table as far as a proposal needs it.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
@@ -33,6 +35,8 @@ pub struct ColumnFacts {
     pub distinct: Option<u64>,
     /// Whether all its times lie in the years that steps can take apart.
     pub in_range: bool,
+    /// Rows whose text equals the column's name.
+    pub name_matches: u64,
 }
 
 impl ColumnFacts {
@@ -55,6 +59,20 @@ impl ColumnFacts {
         ends || ["id", "key", "uuid", "index", "customer", "user", "patient", "client", "account"].contains(&name.as_str())
             || self.name.ends_with("Id")
             || self.name.ends_with("ID")
+    }
+
+    /// Returns whether it is an identifier or free text, so that its values would not recur in new rows.
+    fn is_mostly_unique(&self, rows: u64) -> bool {
+        rows > MOST_CLASSES as u64 && (self.is_named_id() || self.is_text()) && self.variety(rows) > NOTES
+    }
+
+    /// Returns whether its name could be one of its values.
+    fn is_named_like_a_value(&self, rows: u64) -> bool {
+        match self.is_text() {
+            true if self.variety(rows) > NOTES => self.name.split_whitespace().count() >= SENTENCE_WORDS,
+            true => self.name_matches > 0,
+            false => self.name.trim_start_matches(['-', '.']).starts_with(|c: char| c.is_ascii_digit()),
+        }
     }
 
     /// Different values as a share of rows.
@@ -80,6 +98,11 @@ pub const MOST_CLASSES: usize = 20;
 const MOST_CODES: usize = 10;
 /// Share of different values from which text is taken for notes or names.
 const NOTES: f64 = 0.5;
+/// A column name of at least this many words may be a sentence from the data.
+const SENTENCE_WORDS: usize = 3;
+/// Early stopping is proposed from this many rows, or groups, on. Smaller validation sets are too noisy.
+const EARLY_STOPPING_ROWS: u64 = 1_000;
+const EARLY_STOPPING_GROUPS: u64 = 100;
 
 /// Names that targets have, the surest first.
 const TARGETS: [&str; 22] = [
@@ -107,6 +130,30 @@ const TARGETS: [&str; 22] = [
     "quality",
 ];
 
+/// Returns a column of delimited text whose name recurs among its values, which suggests that the file has no header.
+pub fn name_among_values(facts: &Facts) -> Option<&ColumnFacts> {
+    facts.columns.iter().find(|column| column.name_matches > 0)
+}
+
+/// Returns whether every field of the first line looks like a value of its column.
+pub fn first_line_is_data(facts: &Facts) -> bool {
+    // If all names recur and none does so often, files were concatenated with their headers.
+    let rare = |column: &ColumnFacts| column.name_matches > 0 && column.name_matches * 100 < facts.rows;
+    !facts.columns.iter().all(rare) && facts.columns.iter().all(|column| column.is_named_like_a_value(facts.rows))
+}
+
+/// Returns the free-text columns if the table has no other features. Trees cannot read TF-IDF features, so they are
+/// proposed only then.
+fn text_features<'f>(facts: &'f Facts, target: &str) -> Vec<&'f ColumnFacts> {
+    let is_row_number = |at: usize, column: &ColumnFacts| at == 0 && column.is_whole() && column.variety(facts.rows) > 0.9;
+    let others = facts.columns.iter().enumerate().filter(|(at, column)| column.name != target && !is_row_number(*at, column));
+    let others: Vec<&ColumnFacts> = others.map(|(_, column)| column).collect();
+    if !others.iter().all(|column| column.is_mostly_unique(facts.rows)) {
+        return Vec::new();
+    }
+    others.into_iter().filter(|column| !column.is_named_id()).collect()
+}
+
 /// The column that is probably learnt: by its name, else the last one that is neither a time nor other in every row.
 pub fn likely_target(facts: &Facts) -> Option<&str> {
     const PARTS_OF_DATES: [&str; 7] = ["year", "month", "day", "week", "hour", "date", "time"];
@@ -121,8 +168,10 @@ pub fn likely_target(facts: &Facts) -> Option<&str> {
 
 /// Columns that may identify a row; which of them does has to be counted.
 pub fn likely_keys<'f>(facts: &'f Facts, target: &str) -> Vec<&'f str> {
+    let texts = text_features(facts, target);
     let fits = |(at, column): &(usize, &ColumnFacts)| {
-        let unique = column.filled == facts.rows && column.variety(facts.rows) > 0.9;
+        let is_feature = texts.iter().any(|text| text.name == column.name);
+        let unique = !is_feature && column.filled == facts.rows && column.variety(facts.rows) > 0.9;
         column.name != target && unique && (column.is_whole() || column.is_text()) && (column.is_named_id() || *at == 0)
     };
     facts.columns.iter().enumerate().filter(fits).map(|(_, column)| column.name.as_str()).collect()
@@ -141,7 +190,7 @@ pub struct Joined {
 fn source(facts: &Facts) -> String {
     let (path, said, usual) = (scalar(&facts.path), json!(facts.csv), json!(CsvOptions::default()));
     let own = said.as_object().into_iter().flatten().filter(|(key, value)| usual.get(key) != Some(value));
-    let own: Vec<String> = own.map(|(key, value)| format!("{}: {value}", scalar(key))).collect();
+    let own: Vec<String> = own.map(|(key, value)| format!("{}: {}", scalar(key), value.to_string().replace('$', "$$"))).collect();
     if own.is_empty() { path } else { format!("{{path: {path}, csv: {{{}}}}}", own.join(", ")) }
 }
 
@@ -161,17 +210,54 @@ pub fn job(facts: &Facts, joined: &[Joined], target: &Target, key: Option<&str>)
     }
     out.push_str(&prepare(facts, joined, target));
     let columns: Vec<&ColumnFacts> = facts.columns.iter().collect();
-    out.push_str(&roles(facts.rows, &columns, target, key));
     let taken: Vec<&ColumnFacts> =
         joined.iter().filter(|other| other.by.is_some()).flat_map(|other| &other.facts.columns).collect();
-    out.push_str(&times(columns.into_iter().chain(taken), target));
-    let _ = writeln!(
-        out,
-        "split: {{by: random, test: 0.2}}\ntrain: {{algorithm: gradient_boosting, objective: {}}}",
-        objective(facts, target)
-    );
+    let texts = if taken.is_empty() { text_features(facts, &target.name) } else { Vec::new() };
+    let is_text_feature = |column: &&ColumnFacts| texts.iter().any(|text| text.name == column.name);
+    let others: Vec<&ColumnFacts> = columns.iter().copied().filter(|column| !is_text_feature(column)).collect();
+    out.push_str(&roles(facts.rows, &others, target, key));
+    if texts.is_empty() {
+        let groups = likely_group(facts.rows, &columns, target, key).and_then(|group| group.distinct);
+        out.push_str(&times(columns.into_iter().chain(taken), target));
+        out.push_str(&boosting_sections(facts, target, groups));
+    } else {
+        out.push_str(&text_sections(facts, target, &texts));
+    }
     out.push_str("publish: {}\n");
     out
+}
+
+/// Returns `split` and `train` for gradient boosting, with early stopping if there is enough data to validate on.
+fn boosting_sections(facts: &Facts, target: &Target, groups: Option<u64>) -> String {
+    let train = format!("train: {{algorithm: gradient_boosting, objective: {}", objective(facts, target));
+    if facts.rows >= EARLY_STOPPING_ROWS && groups.is_none_or(|groups| groups >= EARLY_STOPPING_GROUPS) {
+        format!("split: {{by: random, validation: 0.1, test: 0.2}}\n{train}, early_stopping: {{rounds: 10}}}}\n")
+    } else {
+        let note = "too little data for early stopping; if the model overfits, lower `trees`";
+        format!("split: {{by: random, test: 0.2}}\n{train}}}  # {note}\n")
+    }
+}
+
+/// Returns `features`, `split` and `train` for a linear model on TF-IDF features.
+fn text_sections(facts: &Facts, target: &Target, texts: &[&ColumnFacts]) -> String {
+    let names: Vec<String> = texts.iter().map(|column| scalar(&column.name)).collect();
+    let algorithm = match objective(facts, target) {
+        "binary" => "algorithm: logistic_regression",
+        "multiclass" => "algorithm: logistic_regression, task: multiclass",
+        _ => "algorithm: linear_regression",
+    };
+    // The penalty is per row, so this is about scikit-learn's default.
+    let l2 = 1.0 / facts.rows.max(1) as f64;
+    format!(
+        "features:\n  - tf_idf: [{}]  # a guess: free text\nsplit: {{by: random, test: 0.2}}\ntrain: {{{algorithm}, l2: {l2:.0e}}}\n",
+        names.join(", ")
+    )
+}
+
+/// Returns a column that seems to identify an entity with several rows.
+fn likely_group<'f>(rows: u64, columns: &[&'f ColumnFacts], target: &Target, key: Option<&str>) -> Option<&'f ColumnFacts> {
+    let mut free = columns.iter().copied().filter(|column| column.name != target.name && Some(column.name.as_str()) != key);
+    free.find(|column| column.is_named_id() && column.variety(rows) < NOTES && column.distinct.is_some_and(|count| count > 10))
 }
 
 /// SQL where tables are joined or rows have no target.
@@ -195,7 +281,11 @@ fn prepare(facts: &Facts, joined: &[Joined], target: &Target) -> String {
     if lacks {
         let _ = writeln!(from, "  WHERE {main}.{} IS NOT NULL", identifier(&target.name));
     }
-    format!("prepare: |\n  SELECT {select}\n{from}")
+    // A block scalar cannot hold the control characters that a column name may have.
+    match known.iter().any(|name| name.contains(needs_yaml_escape)) {
+        true => format!("prepare: {}\n", quote_yaml(&format!("SELECT {select}\n{from}"))),
+        false => format!("prepare: |\n  SELECT {select}\n{from}"),
+    }
 }
 
 fn roles(rows: u64, columns: &[&ColumnFacts], target: &Target, key: Option<&str>) -> String {
@@ -203,26 +293,21 @@ fn roles(rows: u64, columns: &[&ColumnFacts], target: &Target, key: Option<&str>
     let mut role = |name: &str, value: String, why: &str| {
         let _ = writeln!(out, "  {name}: {value}{}", if why.is_empty() { String::new() } else { format!("  # {why}") });
     };
-    role("target", scalar(&target.name), if target.is_guess { "a guess; say another by --target" } else { "" });
+    role("target", scalar(&target.name), if target.is_guess { "a guess; choose another with --target" } else { "" });
     if let Some(positive) = positive(&target.classes) {
-        role("positive", scalar(positive), "a guess: the other class is the usual one");
+        role("positive", scalar(positive), "a guess: the class to detect");
     }
     let free = |column: &&&ColumnFacts| column.name != target.name && Some(column.name.as_str()) != key;
     if let Some(key) = key {
-        role("key", scalar(key), "a guess: another value in every row");
+        role("key", scalar(key), "a guess: all values are unique");
     }
-    let group =
-        columns.iter().filter(free).find(|c| c.is_named_id() && c.variety(rows) < NOTES && c.distinct.is_some_and(|n| n > 10));
-    if let Some(group) = group {
+    if let Some(group) = likely_group(rows, columns, target, key) {
         role("group", scalar(&group.name), "a guess: its rows stay on one side of the split");
     }
-    let is_left_out = |column: &&&ColumnFacts| {
-        let names_rows = column.is_named_id() && column.variety(rows) > NOTES;
-        rows > MOST_CLASSES as u64 && (names_rows || (column.is_text() && column.variety(rows) > NOTES))
-    };
+    let is_left_out = |column: &&&ColumnFacts| column.is_mostly_unique(rows);
     let ignored: Vec<String> = columns.iter().filter(free).filter(is_left_out).map(|column| scalar(&column.name)).collect();
     if !ignored.is_empty() {
-        role("ignore", format!("[{}]", ignored.join(", ")), "a guess: almost another text in every row");
+        role("ignore", format!("[{}]", ignored.join(", ")), "a guess: identifiers or free text, as most values are unique");
     }
     // Only its owner knows whether the future is predicted, and the role asks for another split: so it stands as a comment.
     if let Some(time) = columns.iter().filter(free).find(|column| column.is_time() && column.in_range && column.filled == rows) {
@@ -267,15 +352,31 @@ fn positive(classes: &[String]) -> Option<&str> {
     Some(if USUAL.contains(&second.to_lowercase().as_str()) { first } else { second })
 }
 
-/// A word of YAML, in quotes where it would mean something else.
+/// Returns a YAML scalar, in quotes where it would mean something else. `$` is doubled so that it starts no parameter.
 fn scalar(text: &str) -> String {
     const MEANT: [&str; 11] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n", "nan", "inf"];
     let is_plain = |c: char| c.is_alphanumeric() || "_-./".contains(c);
     let begins = text.starts_with(|c: char| c.is_alphabetic() || "_./".contains(c));
     match begins && text.chars().all(is_plain) && !MEANT.contains(&text.to_lowercase().as_str()) && text != "." {
         true => text.to_owned(),
-        false => serde_json::Value::from(text).to_string(),
+        false => quote_yaml(&text.replace('$', "$$")),
     }
+}
+
+fn needs_yaml_escape(c: char) -> bool {
+    is_unprintable(c) || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}')
+}
+
+/// Returns a double-quoted YAML scalar without control characters.
+fn quote_yaml(text: &str) -> String {
+    let mut out = String::new();
+    for c in serde_json::Value::from(text).to_string().chars() {
+        match needs_yaml_escape(c) {
+            true => out.push_str(&format!("\\u{:04x}", u32::from(c))),
+            false => out.push(c),
+        }
+    }
+    out
 }
 
 fn identifier(name: &str) -> String {
@@ -288,7 +389,14 @@ mod tests {
     use super::*;
 
     fn column(name: &str, kind: &str, distinct: u64) -> ColumnFacts {
-        ColumnFacts { name: name.into(), kind: kind.into(), filled: 1000, distinct: Some(distinct), in_range: true }
+        ColumnFacts {
+            name: name.into(),
+            kind: kind.into(),
+            filled: 1000,
+            distinct: Some(distinct),
+            in_range: true,
+            name_matches: 0,
+        }
     }
 
     fn facts() -> Facts {
@@ -318,7 +426,7 @@ mod tests {
             "  ignore: [note]  # a guess",
             "  # time: sold  # a guess",
             "  - date_parts: {columns: sold, parts: [month, day_of_week, hour]}",
-            "train: {algorithm: gradient_boosting, objective: squared_error}",
+            "train: {algorithm: gradient_boosting, objective: squared_error, early_stopping: {rounds: 10}}",
         ] {
             assert!(text.contains(line), "{line}\n{text}");
         }

@@ -16,10 +16,11 @@ use sheaf_records::exit::Exit;
 use tokio::sync::watch;
 
 use super::scored::root_of;
-use super::setup;
+use super::{print_warning, setup};
 use crate::cli::InitArgs;
 use crate::failure::Failure;
 use crate::proposal::{self, ColumnFacts, Facts, Joined, MOST_CLASSES, Target};
+use crate::render::escape::escape_value;
 
 /// Columns whose values are counted; more would take longer than a look should.
 const MOST_COUNTED: usize = 400;
@@ -34,7 +35,21 @@ pub async fn init(args: InitArgs) -> Result<Exit, Failure> {
     }
     let mut looks = Vec::new();
     for path in &args.paths {
-        looks.push(Looked::at(path, args.text.options(), &looks).await?);
+        let mut looked = Looked::at(path, args.text.options(), &looks).await?;
+        if let Some(name) = proposal::name_among_values(&looked.facts).map(|column| column.name.clone()) {
+            let evidence = format!("{path}: `{name}` in the first line is also a value of its column");
+            let names_target = looked.facts.columns.iter().any(|column| Some(&column.name) == args.target.as_ref());
+            if proposal::first_line_is_data(&looked.facts) && !names_target {
+                looked = Looked::at(path, CsvOptions { header: false, ..args.text.options() }, &looks).await?;
+                print_warning(&format!(
+                    "{evidence}, so the line is read as data; if it is a header, name a column with --target"
+                ));
+            } else {
+                print_warning(&format!("{evidence}; if the file has no header, add --no-header"));
+            }
+        }
+        looked.warnings.iter().for_each(|warning| print_warning(warning));
+        looks.push(looked);
     }
     // The rows to learn from are those of the longest table; the others say more about them.
     let longest = (0..looks.len()).max_by_key(|at| (looks[*at].facts.rows, usize::MAX - at)).unwrap_or_default();
@@ -79,6 +94,8 @@ struct Looked {
     facts: Facts,
     table: Table,
     stores: Stores,
+    /// Warnings from reading its files.
+    warnings: Vec<String>,
 }
 
 impl Looked {
@@ -91,8 +108,9 @@ impl Looked {
         let taken: Vec<&str> = before.iter().map(|other| other.facts.name.as_str()).collect();
         let csv = if info.format == Format::Csv { table.csv.clone() } else { CsvOptions::default() };
         let facts = Facts { name: table_name(path, &taken), path: path.to_owned(), csv, rows: info.rows, columns: Vec::new() };
-        let mut looked = Self { facts, table, stores };
-        looked.count(info.columns.into_iter().filter(|column| column.readable).collect()).await?;
+        let has_header = info.format == Format::Csv && table.csv.header;
+        let mut looked = Self { facts, table, stores, warnings: info.warnings };
+        looked.count(info.columns.into_iter().filter(|column| column.readable).collect(), has_header).await?;
         Ok(looked)
     }
 
@@ -127,7 +145,8 @@ impl Looked {
     }
 
     /// Counts values, and how many of them differ, in one pass.
-    async fn count(&mut self, columns: Vec<ColumnInfo>) -> Result<(), Failure> {
+    async fn count(&mut self, columns: Vec<ColumnInfo>, has_header: bool) -> Result<(), Failure> {
+        let may_repeat_name = |kind: &str| has_header && kind.contains("utf8");
         let is_time = |kind: &str| kind.starts_with("timestamp");
         let is_counted = |kind: &str| kind.contains("int") || kind.contains("utf8");
         let mut sql = String::from("SELECT count(*) AS n");
@@ -140,6 +159,9 @@ impl Looked {
                 let years = format!("{name} BETWEEN TIMESTAMP '1678-01-01' AND TIMESTAMP '2261-12-31'");
                 sql.push_str(&format!(", count(CASE WHEN {years} THEN 1 END) AS d{at}"));
             }
+            if may_repeat_name(&column.kind) {
+                sql.push_str(&format!(", count(CASE WHEN {name} = '{}' THEN 1 END) AS m{at}", column.name.replace('\'', "''")));
+            }
         }
         let mut numbers = self.numbers(sql + " FROM t").await?.into_iter();
         self.facts.rows = numbers.next().unwrap_or(self.facts.rows);
@@ -147,9 +169,17 @@ impl Looked {
             let counted = at < MOST_COUNTED;
             let filled = if counted { numbers.next() } else { None }.unwrap_or(self.facts.rows);
             let more = if counted && (is_counted(&column.kind) || is_time(&column.kind)) { numbers.next() } else { None };
+            let name_matches = if counted && may_repeat_name(&column.kind) { numbers.next() } else { None }.unwrap_or(0);
             let in_range = !is_time(&column.kind) || more == Some(filled);
             let distinct = more.filter(|_| is_counted(&column.kind));
-            self.facts.columns.push(ColumnFacts { name: column.name, kind: column.kind, filled, distinct, in_range });
+            self.facts.columns.push(ColumnFacts {
+                name: column.name,
+                kind: column.kind,
+                filled,
+                distinct,
+                in_range,
+                name_matches,
+            });
         }
         Ok(())
     }
@@ -206,8 +236,8 @@ impl Looked {
 
 /// Asks on the terminal; nothing is what the guess says.
 fn asked(names: &[&str], likely: Option<&str>) -> Option<String> {
-    let guess = likely.map_or_else(String::new, |name| format!(" [{name}]"));
-    eprint!("columns: {}\nWhich column is to be learnt?{guess} ", names.join(", "));
+    let guess = likely.map_or_else(String::new, |name| format!(" [{}]", escape_value(name)));
+    eprint!("columns: {}\nWhich column is to be learnt?{guess} ", escape_value(&names.join(", ")));
     std::io::stderr().flush().ok()?;
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).ok()?;
