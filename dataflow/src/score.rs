@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use details::Columns;
-pub use passing::Passing;
+pub use passing::{Passing, WholeTable};
 use serde::{Deserialize, Serialize};
 use sheaf_job::Details;
 use sheaf_job::features::frame::meant;

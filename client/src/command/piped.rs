@@ -1,14 +1,16 @@
 //! `sheaf predict MODEL --to -`: rows come as an Arrow stream on standard input, and their predictions go to standard output as
-//! another, in the same order. Nothing is stored.
+//! another, in the same order. Nothing is stored. A query that needs other rows, such as a window function, runs after the whole
+//! stream has been read into memory.
 
 use std::io::{BufReader, IsTerminal as _, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use sheaf_dataflow::features::FitError;
-use sheaf_dataflow::score::{Passing, Scorer};
+use sheaf_dataflow::score::{Passing, Scorer, WholeTable};
 use sheaf_dataflow::stores::Stores;
 use sheaf_job::Job;
 use sheaf_learn::drift::Tally;
@@ -66,24 +68,45 @@ pub fn score(
         Some(job) => wait.block_on(Passing::of_table(scorer, job, &schema, &session, now_ns)),
     };
     let tally = scorer.watch.as_ref().map(|watch| Arc::new(Mutex::new(watch.tally())));
-    let passing = passing.map_err(refused)?.counting(tally.clone());
     let mut answer = Answer::new(RowFormat::Arrow, None)?;
-    answer.start(&passing.schema())?;
     let began = std::time::Instant::now();
+    let rows = match job {
+        Some(job) if passing.is_err() && wait.block_on(WholeTable::is_needed(job, &schema, &session, now_ns)) => {
+            let all = batches.collect::<Result<Vec<_>, _>>().and_then(|all| concat_batches(&schema, &all));
+            let all = all.map_err(|e| not_arrow(&e))?;
+            let table = wait.block_on(WholeTable::prepare(job, &all, &session, now_ns)).map_err(refused)?;
+            let passing = Passing::prepared(scorer, table.schema(), &session).map_err(refused)?.counting(tally.clone());
+            let scored = table.score(&passing).map_err(refused)?;
+            answer.add(&scored)?;
+            scored.num_rows() as u64
+        }
+        _ => stream(&passing.map_err(refused)?.counting(tally.clone()), &mut batches, &mut answer, threads)?,
+    };
+    answer.finish(&Outcome { rows, more: false, seconds: began.elapsed().as_secs_f64() })?;
+    Ok(tally.map(|tally| tally.lock().unwrap_or_else(PoisonError::into_inner).clone()))
+}
+
+/// Scores the batches as they arrive, and returns the number of rows.
+fn stream<R: Read>(
+    passing: &Passing,
+    batches: &mut StreamReader<R>,
+    answer: &mut Answer,
+    threads: usize,
+) -> Result<u64, Failure> {
+    answer.start(&passing.schema())?;
     let mut rows = 0;
     while !answer.is_unwanted() {
-        let pieces = pieces(&mut batches, threads)?;
+        let pieces = pieces(batches, threads)?;
         if pieces.is_empty() {
             break;
         }
-        for scored in side_by_side(&passing, &pieces, threads) {
+        for scored in side_by_side(passing, &pieces, threads) {
             let scored = scored.map_err(refused)?;
             rows += scored.num_rows() as u64;
             answer.add(&scored)?;
         }
     }
-    answer.finish(&Outcome { rows, more: false, seconds: began.elapsed().as_secs_f64() })?;
-    Ok(tally.map(|tally| tally.lock().unwrap_or_else(PoisonError::into_inner).clone()))
+    Ok(rows)
 }
 
 /// The next rows, in at least as many pieces as there are threads if there are so many rows.

@@ -1,11 +1,13 @@
 //! Scoring rows that pass by, batch after batch in their order, where no dataset is made of them.
 
 mod given;
+mod lineage;
+mod whole_table;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use arrow::array::{RecordBatch, UInt32Array};
-use arrow::compute::{concat_batches, take_record_batch};
+use arrow::array::{Array, RecordBatch, UInt32Array};
+use arrow::compute::{concat_batches, take_arrays};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::DataFusionError;
 use datafusion::prelude::SessionContext;
@@ -13,6 +15,7 @@ use sheaf_job::{Job, JobError};
 use sheaf_learn::drift::Tally;
 
 use self::given::Given;
+pub use self::whole_table::WholeTable;
 use super::{CompiledScorer, Scorer};
 use crate::dataset::View;
 use crate::error::DataError;
@@ -72,26 +75,7 @@ impl Passing {
         session: &SessionContext,
         now_ns: i64,
     ) -> Result<Self, FitError> {
-        let (views, tables): (Vec<_>, Vec<_>) = job.tables.iter().partition(|table| table.sql.is_some());
-        let [table] = tables[..] else { return Err(not_by_row(job)) };
-        let known = |name: &str| table.types.get(name).and_then(|kind| types::parse(kind));
-        let mut all = Given::new(rows, (0..rows.fields().len()).collect(), known);
-        // New rows have no label yet, and need no weight.
-        for role in job.columns.target.iter().chain(&job.columns.weight) {
-            if let Some(kind) = known(role) {
-                all = all.with(role, kind);
-            }
-        }
-        // What cannot be read stays a null for the planner, which says so where the query wants it.
-        let all = all.typed(given::source_schema(&all.meant));
-        let shape = TableShape { name: table.name.clone(), schema: Arc::clone(&all.typed), provider: None };
-        let view = |view: &&sheaf_job::Table| Some(View { name: view.name.clone(), sql: view.sql.clone()?, again: view.again });
-        let views = sql::view_texts(&views.iter().filter_map(view).collect::<Vec<_>>());
-        let (path, text) = match &job.prepare {
-            Some(text) => ("prepare".to_owned(), text.clone()),
-            None => (format!("tables.{}", table.name), sql::whole_table(&table.name)),
-        };
-        let query = sql::plan(session, &[shape], &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
+        let PlannedTable { all, query, path } = plan_table(job, rows, session, now_ns).await?;
         if query.shape == QueryShape::General {
             return Err(not_by_row(job));
         }
@@ -133,9 +117,9 @@ impl Passing {
         &self.reads
     }
 
-    /// Columns that come out, as [`CompiledScorer::schema`] has them.
+    /// Columns that come out, as [`CompiledScorer::schema`] has them. All are nullable if a query may drop rows.
     pub fn schema(&self) -> SchemaRef {
-        self.scorer.schema()
+        if self.prepare.is_some() { nullable(&self.scorer.schema()) } else { self.scorer.schema() }
     }
 
     /// Scores rows: one for each, in their order. Rows that the query drops get nulls.
@@ -148,11 +132,11 @@ impl Passing {
         let prepared = prepare.evaluate(given.columns().to_vec(), given.num_rows()).map_err(|e| unreadable(&e))?;
         let scored = self.score_prepared(&prepared.batch)?;
         if prepared.kept.len() == rows.num_rows() {
-            return Ok(scored);
+            return scored.with_schema(self.schema()).map_err(|e| unreadable(&e.into()));
         }
         let mut places = vec![None; rows.num_rows()];
         (0..).zip(prepared.kept.values()).for_each(|(at, kept)| places[*kept as usize] = Some(at));
-        take_record_batch(&scored, &UInt32Array::from(places)).map_err(|e| unreadable(&e.into()))
+        take_rows(&scored, &UInt32Array::from(places))
     }
 
     fn score_prepared(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
@@ -170,8 +154,51 @@ impl Passing {
         }
         let pieces = (0..rows.num_rows()).step_by(most).map(|at| rows.slice(at, most.min(rows.num_rows() - at)));
         let scored = pieces.map(|piece| self.scorer.score(&piece)).collect::<Result<Vec<_>, _>>()?;
-        concat_batches(&self.schema(), &scored).map_err(|e| unreadable(&e.into()))
+        concat_batches(&self.scorer.schema(), &scored).map_err(|e| unreadable(&e.into()))
     }
+}
+
+/// The query of a job, planned over the columns of its one table.
+struct PlannedTable {
+    /// The columns of the table.
+    all: Given,
+    query: sql::Query,
+    /// The location of the query in the job file.
+    path: String,
+}
+
+async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: i64) -> Result<PlannedTable, FitError> {
+    let (views, tables): (Vec<_>, Vec<_>) = job.tables.iter().partition(|table| table.sql.is_some());
+    let [table] = tables[..] else { return Err(not_by_row(job)) };
+    let known = |name: &str| table.types.get(name).and_then(|kind| types::parse(kind));
+    let mut all = Given::new(rows, (0..rows.fields().len()).collect(), known);
+    // New rows have no label yet, and need no weight.
+    for role in job.columns.target.iter().chain(&job.columns.weight) {
+        if let Some(kind) = known(role) {
+            all = all.with(role, kind);
+        }
+    }
+    // What cannot be read stays a null for the planner, which says so where the query wants it.
+    let all = all.typed(given::source_schema(&all.meant));
+    let shape = TableShape { name: table.name.clone(), schema: Arc::clone(&all.typed), provider: None };
+    let view = |view: &&sheaf_job::Table| Some(View { name: view.name.clone(), sql: view.sql.clone()?, again: view.again });
+    let views = sql::view_texts(&views.iter().filter_map(view).collect::<Vec<_>>());
+    let (path, text) = match &job.prepare {
+        Some(text) => ("prepare".to_owned(), text.clone()),
+        None => (format!("tables.{}", table.name), sql::whole_table(&table.name)),
+    };
+    let query = sql::plan(session, &[shape], &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
+    Ok(PlannedTable { all, query, path })
+}
+
+/// Returns the scored rows at some positions. A null position gives a row of nulls.
+fn take_rows(scored: &RecordBatch, positions: &dyn Array) -> Result<RecordBatch, FitError> {
+    let columns = take_arrays(scored.columns(), positions, None);
+    columns.and_then(|columns| RecordBatch::try_new(nullable(scored.schema_ref()), columns)).map_err(|e| unreadable(&e.into()))
+}
+
+fn nullable(schema: &Schema) -> SchemaRef {
+    Arc::new(Schema::new(schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()))
 }
 
 /// The prepared columns that the features are made of.
