@@ -129,8 +129,9 @@ impl Rows<'_> {
         let found = self.run(&view, "profile", params).await?;
         let found: ProfileOutput = serde_json::from_value(found).map_err(|e| DataError::internal("profile", e))?;
         let mut columns = found.columns;
+        let types: BTreeMap<&String, Type> = typed.iter().map(|(name, ty)| (name, *ty)).collect();
         for column in &mut columns {
-            column.data_type = typed.iter().find(|(name, _)| *name == column.name).map_or_else(String::new, |(_, ty)| ty.name());
+            column.data_type = types.get(&column.name).map_or_else(String::new, |ty| ty.name());
         }
         let mut out = Described { rows, warnings: odd(rows, &columns), columns, ..Described::default() };
         out.warnings.extend(vectors.iter().map(|(name, _)| format!("`{name}` holds vectors, which are not described")));

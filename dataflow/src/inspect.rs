@@ -80,9 +80,10 @@ pub async fn head(stores: &Stores, table: &Table, rows: usize) -> Result<Head, D
     let provider = scan::provider(stores, &table.name, &open)?;
     let (readable, unreadable): (Vec<_>, Vec<_>) = columns(&open).into_iter().partition(|column| column.readable);
     let names = readable.iter().map(|column| Expr::from(Column::from_name(&column.name)));
+    // DataFusion plans a projection in time quadratic in its width, so one that would keep every column is left out.
     let frame = session(stores)
         .read_table(provider)
-        .and_then(|frame| frame.select(names.collect::<Vec<_>>()))
+        .and_then(|frame| if unreadable.is_empty() { Ok(frame) } else { frame.select(names.collect::<Vec<_>>()) })
         .and_then(|f| f.limit(0, Some(rows)));
     let frame = frame.map_err(|e| failure(&e))?;
     let stream = frame.execute_stream().await.map_err(|e| failure(&e))?;

@@ -1,7 +1,7 @@
 //! Load units: a row group fetched, decoded and turned into prepared rows with their ids. Decoding and
 //! computing run on blocking threads; a unit's batches come through a short channel.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::parquet_file::{ParquetFile, RowGroup};
 use crate::rowwise::{self, BATCH_ROWS, Rowwise};
 use crate::sql::{self, TableShape};
 use crate::stores::Stores;
-use crate::{rowid, table};
+use crate::{rowid, table, types};
 
 /// Batches that may wait between the decoder and the reader.
 pub(crate) const AHEAD: usize = 2;
@@ -87,7 +87,8 @@ impl Program {
             true => materialised(dataset, &names, ids)?,
             false => compile_query(dataset, stores, &names).await?,
         };
-        let position = |name: &String| query.schema.index_of(name).map_err(|e| DataError::internal("prepared columns", e));
+        let positions = types::index_by_name(&query.schema);
+        let position = |name: &String| find_position(&positions, name);
         let ids = match (ids, stored) {
             (false, _) => Ids::Unwanted,
             (true, true) => Ids::Stored(query.schema.fields().len() - 1),
@@ -155,12 +156,18 @@ impl FileOrigin {
 fn wanted(dataset: &Dataset, columns: Option<&[String]>) -> Result<Vec<String>, DataError> {
     let all = dataset.columns.iter().map(|c| c.name.clone());
     let Some(columns) = columns else { return Ok(all.collect()) };
-    if let Some(unknown) = columns.iter().find(|c| dataset.columns.iter().all(|known| known.name != **c)) {
+    let known: HashSet<&String> = dataset.columns.iter().map(|c| &c.name).collect();
+    if let Some(unknown) = columns.iter().find(|name| !known.contains(name)) {
         let there = dataset.columns.iter().map(|c| c.name.as_str());
         let hint = meant(unknown, there, "the prepared rows have");
         return Err(DataError::input("rows", format!("column `{unknown}` not found; {hint}")));
     }
+    let columns: HashSet<&String> = columns.iter().collect();
     Ok(all.filter(|name| columns.contains(name)).collect())
+}
+
+fn find_position(positions: &HashMap<&str, usize>, name: &str) -> Result<usize, DataError> {
+    positions.get(name).copied().ok_or_else(|| DataError::internal("prepared columns", format!("column `{name}` not found")))
 }
 
 fn source_types(dataset: &Dataset) -> Vec<DataType> {
@@ -175,10 +182,8 @@ fn source_types(dataset: &Dataset) -> Vec<DataType> {
 /// Files of the sink hold the prepared columns and, last, the row id.
 fn materialised(dataset: &Dataset, names: &[String], ids: bool) -> Result<Rowwise, DataError> {
     let schema = dataset.schema();
-    let mut source = Vec::new();
-    for name in names {
-        source.push(schema.index_of(name).map_err(|e| DataError::internal("prepared columns", e))?);
-    }
+    let positions = types::index_by_name(&schema);
+    let mut source = names.iter().map(|name| find_position(&positions, name)).collect::<Result<Vec<_>, _>>()?;
     let mut fields: Vec<_> = source.iter().map(|i| schema.field(*i).clone()).collect();
     if ids {
         source.push(schema.fields().len());

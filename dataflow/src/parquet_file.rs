@@ -1,6 +1,7 @@
 //! Pinned Parquet files: footers, and the columns of row groups as Arrow batches, cast to the types under which
 //! SQL sees them.
 
+use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -100,11 +101,10 @@ impl ParquetFile {
 
     /// Whether the least and greatest values of a column of bytes are text, as far as the footer has them: they may be cut.
     fn may_be_text(&self, column: usize) -> bool {
-        let roots = self.footer.parquet_schema();
+        let leaves = find_leaves(self.footer.metadata(), column);
         let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).err().is_none_or(|error| error.error_len().is_none());
-        let chunks = self.footer.metadata().row_groups().iter().flat_map(|group| group.columns().iter().enumerate());
-        let mut known =
-            chunks.filter(|(leaf, _)| roots.get_column_root_idx(*leaf) == column).filter_map(|(_, chunk)| chunk.statistics());
+        let chunks = self.footer.metadata().row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
+        let mut known = chunks.filter_map(|chunk| chunk.statistics());
         known.all(|known| [known.min_bytes_opt(), known.max_bytes_opt()].into_iter().flatten().all(is_text))
     }
 
@@ -137,7 +137,7 @@ impl ParquetFile {
     /// Bytes of columns of a row group: as they are stored, and decompressed.
     pub(crate) fn sizes(&self, group: usize, columns: &[usize]) -> (u64, u64) {
         let Some(group) = self.footer.metadata().row_groups().get(group) else { return (0, 0) };
-        let roots = self.footer.parquet_schema();
+        let (roots, columns): (_, HashSet<&usize>) = (self.footer.parquet_schema(), columns.iter().collect());
         let leaves = group.columns().iter().enumerate().filter(|(leaf, _)| columns.contains(&roots.get_column_root_idx(*leaf)));
         let size = |bytes: i64| u64::try_from(bytes).unwrap_or_default();
         leaves.fold((0, 0), |(stored, plain), (_, leaf)| {
@@ -175,6 +175,24 @@ impl ParquetFile {
         let positions = columns.iter().map(|c| sorted.binary_search(c).expect("a wanted column is among the wanted"));
         Ok(RowGroup { reader, file: file.clone(), positions: positions.collect() })
     }
+}
+
+/// Returns the leaf columns of a top-level column. Leaves are ordered by their top-level column, so a binary search finds them.
+pub(crate) fn find_leaves(footer: &ParquetMetaData, column: usize) -> Range<usize> {
+    let schema = footer.file_metadata().schema_descr();
+    let first_leaf = |root: usize| {
+        let (mut low, mut high) = (0, schema.num_columns());
+        while low < high {
+            let middle = low.midpoint(high);
+            if schema.get_column_root_idx(middle) < root {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        low
+    };
+    first_leaf(column)..first_leaf(column + 1)
 }
 
 /// The fetched bytes of a row group; iterating decodes, which is work for a blocking thread.

@@ -1,6 +1,7 @@
 //! A row-wise query, compiled: which columns of the table it reads, and the filters and projections that turn a
 //! batch of them into prepared columns. Every worker compiles the same query to the same steps.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array};
@@ -55,6 +56,9 @@ impl Rowwise {
         path: &str,
     ) -> Result<Self, DataError> {
         let failed = |e: DataFusionError| DataError::Job(JobError::at(path, sql::message(&e)));
+        if let Some(selection) = Self::select_from_scan(plan, columns, path)? {
+            return Ok(selection);
+        }
         let plan = match columns {
             None => plan.clone(),
             Some(names) => narrow(plan, names).map_err(failed)?,
@@ -71,6 +75,22 @@ impl Rowwise {
             Compile::Job(e) => DataError::Job(e),
         })?;
         Ok(compiled)
+    }
+
+    /// Compiles a bare table scan without DataFusion, which plans a projection in time quadratic in its width. Returns `None`
+    /// for any other plan.
+    fn select_from_scan(plan: &LogicalPlan, columns: Option<&[String]>, path: &str) -> Result<Option<Self>, JobError> {
+        let LogicalPlan::TableScan(scan) = plan else { return Ok(None) };
+        let Some(names) = columns.filter(|names| !names.is_empty()) else { return Ok(None) };
+        if scan.projection.is_some() || !scan.filters.is_empty() || scan.fetch.is_some() {
+            return Ok(None);
+        }
+        let table = scan.projected_schema.as_arrow();
+        let positions = types::index_by_name(table);
+        let source: Option<Vec<usize>> = names.iter().map(|name| positions.get(name.as_str()).copied()).collect();
+        let Some(source) = source else { return Ok(None) };
+        let selected = Schema::new(source.iter().map(|at| table.field(*at).clone()).collect::<Vec<_>>());
+        Ok(Some(Self { source, input: nullable(&selected), steps: Vec::new(), schema: prepared_schema(&selected, path)? }))
     }
 
     /// A query that takes columns as they are.
@@ -193,8 +213,9 @@ fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, Dat
 /// Keeps some columns of a plan; the optimiser then drops what only the others need.
 fn narrow(plan: &LogicalPlan, names: &[String]) -> Result<LogicalPlan, DataFusionError> {
     let schema = plan.schema();
+    let positions = types::index_by_name(schema.as_arrow());
     let column = |name: &String| {
-        let index = schema.fields().iter().position(|f| f.name() == name);
+        let index = positions.get(name.as_str()).copied();
         let index = index.ok_or_else(|| DataFusionError::Plan(format!("prepared column `{name}` not found")))?;
         Ok(Expr::Column(Column::from(schema.qualified_field(index))))
     };
@@ -222,11 +243,12 @@ pub(crate) fn prepared_schema(given: &Schema, path: &str) -> Result<SchemaRef, J
         .hint("leave it out of the SELECT or CAST it to a number, text, boolean, date, timestamp or list of numbers")),
     };
     let fields = given.fields().iter().map(field).collect::<Result<Vec<_>, _>>()?;
-    for (i, field) in fields.iter().enumerate() {
+    let mut names = HashSet::new();
+    for field in &fields {
         if field.name() == rowid::ROW_ID {
             return Err(JobError::at(path, format!("the column name `{}` is reserved", rowid::ROW_ID)).hint("rename it with AS"));
         }
-        if fields[..i].iter().any(|f| f.name() == field.name()) {
+        if !names.insert(field.name()) {
             return Err(JobError::at(path, format!("column `{}` stands twice in the result", field.name()))
                 .hint("name one of them with AS"));
         }

@@ -1,9 +1,11 @@
 //! Column types: which ones a table may have, which ones prepared rows have, and their names in documents.
 //! A source type that nothing here can read is *opaque*: it may stand in a file as long as no query touches it.
 
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// Zone name of every timestamp.
 pub const UTC: &str = "UTC";
@@ -100,13 +102,30 @@ pub(crate) fn name_of(field: &Field) -> String {
 
 /// Names that stand twice get the next free number: `a`, `a_2`.
 pub(crate) fn numbered(given: &[String]) -> Vec<String> {
-    let mut names: Vec<String> = Vec::with_capacity(given.len());
+    let mut taken: HashSet<String> = given.iter().cloned().collect();
+    // The last number that was tried for each name. No number is tried twice, which keeps the time linear.
+    let mut numbers: HashMap<&str, usize> = HashMap::new();
+    let mut names = Vec::with_capacity(given.len());
     for name in given {
-        let is_free = |new: &String| !given.contains(new) && !names.contains(new);
-        let new = if names.contains(name) { (2..).map(|n| format!("{name}_{n}")).find(is_free) } else { None };
-        names.push(new.unwrap_or_else(|| name.clone()));
+        let number = numbers.entry(name).or_default();
+        names.push(loop {
+            *number += 1;
+            if *number == 1 {
+                break name.clone();
+            }
+            let candidate = format!("{name}_{number}");
+            if taken.insert(candidate.clone()) {
+                break candidate;
+            }
+        });
     }
     names
+}
+
+/// Returns the position of each column by its name, for callers that look up many. `Schema::index_of` searches linearly.
+pub(crate) fn index_by_name(schema: &Schema) -> HashMap<&str, usize> {
+    // Reversed, so that the first of several columns with one name wins.
+    schema.fields().iter().enumerate().rev().map(|(at, field)| (field.name().as_str(), at)).collect()
 }
 
 /// Type of a prepared column for the type that an expression gave; `None` where it is not supported.

@@ -33,8 +33,9 @@ pub struct ColumnUse {
 pub(crate) fn uses(job: &Job, prepared: &Schema, plan: &Plan) -> Vec<ColumnUse> {
     let read = read_by_features(plan);
     let start = plan.roles.iter();
+    let positions = crate::types::index_by_name(prepared);
     let of = |col: &Col| {
-        let data_type = prepared.field_with_name(&col.name).map(|f| type_name(f.data_type())).unwrap_or_default();
+        let data_type = positions.get(col.name.as_str()).map(|at| type_name(prepared.field(*at).data_type())).unwrap_or_default();
         let role = col.role.clone().unwrap_or_else(|| "feature".into());
         let feature = read.contains(&col.name);
         let needed = role.split(", ").any(|r| ["target", "weight", "offset", "split", "key", "query"].contains(&r));

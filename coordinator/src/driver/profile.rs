@@ -1,6 +1,8 @@
 //! What a model is trained on, and what it predicts for that: measured in passes that are made anyway, and kept beside
 //! the model.
 
+use std::collections::HashMap;
+
 use serde_json::json;
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::pipeline::FitRequest;
@@ -26,9 +28,9 @@ pub async fn columns(driver: &mut Driver, job: &Job, planned: &Planned, dataset:
     let (value, _) = phases::measure(driver, dataset, request, false).await?;
     let mut profile: ProfileOutput =
         serde_json::from_value(value).map_err(|e| Fault::internal(format!("read the profile: {e}")))?;
+    let kinds: HashMap<&String, &String> = planned.dataset.columns.iter().map(|column| (&column.name, &column.kind)).collect();
     for column in &mut profile.columns {
-        let prepared = planned.dataset.columns.iter().find(|prepared| prepared.name == column.name);
-        column.data_type = prepared.map(|prepared| prepared.kind.clone()).unwrap_or_default();
+        column.data_type = kinds.get(&column.name).map(|kind| (*kind).clone()).unwrap_or_default();
     }
     driver.finish(&profile).await?;
     Ok(profile)

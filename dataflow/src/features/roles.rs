@@ -1,7 +1,9 @@
 //! The columns before the first step: prepared columns with their roles, and every way in which roles
 //! can clash with each other or with the columns' types.
 
-use arrow::datatypes::Schema;
+use std::collections::HashSet;
+
+use arrow::datatypes::{FieldRef, Schema};
 use sheaf_job::features::frame::{Col, Frame, Kind};
 use sheaf_job::{Job, JobError, Split, Strata, TimeSplit};
 
@@ -12,8 +14,9 @@ use crate::target;
 /// Prepared columns as a frame; errors are added to `errors`.
 pub(crate) fn frame(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) -> Frame {
     let mut frame = columns(prepared);
-    for (i, field) in prepared.fields().iter().enumerate() {
-        if prepared.fields()[..i].iter().any(|f| f.name() == field.name()) {
+    let mut names = HashSet::new();
+    for field in prepared.fields() {
+        if !names.insert(field.name()) {
             let error = JobError::at("prepare", format!("two columns are called `{}`", field.name()));
             errors.push(error.hint("give one of them another name with AS"));
         }
@@ -41,15 +44,14 @@ fn is_row_label(name: &str) -> bool {
 
 /// Prepared columns without roles.
 pub(crate) fn columns(prepared: &Schema) -> Frame {
-    let mut frame = Frame::default();
-    for field in prepared.fields() {
+    let column = |field: &FieldRef| {
         let kind = match Type::of(field.data_type()) {
             Some(ty) => Kind::Plain(ty),
             None => Kind::Other(type_name(field.data_type())),
         };
-        frame.put(Col { kind, ..Col::plain(field.name(), Type::Bool) });
-    }
-    frame
+        Col { kind, ..Col::plain(field.name(), Type::Bool) }
+    };
+    prepared.fields().iter().map(column).collect()
 }
 
 /// Every (path, role, column) of the job, the exclusive roles first.
@@ -85,9 +87,8 @@ fn listed(job: &Job) -> Vec<(String, &'static str, String)> {
 
 /// Target, weight and offset are theirs alone; key, time, group, query, split and ignore may share a column.
 fn assign(frame: &mut Frame, path: &str, role: &str, name: &str, errors: &mut Vec<JobError>) {
-    let unknown = frame.unknown(path, name);
     let Some(col) = frame.get_mut(name) else {
-        errors.push(unknown);
+        errors.push(frame.unknown(path, name));
         return;
     };
     match &mut col.role {
@@ -105,9 +106,8 @@ fn assign(frame: &mut Frame, path: &str, role: &str, name: &str, errors: &mut Ve
 fn categorical(job: &Job, frame: &mut Frame, errors: &mut Vec<JobError>) {
     for (i, name) in job.columns.categorical.iter().enumerate() {
         let path = format!("columns.categorical[{i}]");
-        let unknown = frame.unknown(&path, name);
         match frame.get_mut(name) {
-            None => errors.push(unknown),
+            None => errors.push(frame.unknown(&path, name)),
             Some(col) if col.ty().is_some_and(Type::is_integer) => col.categorical = true,
             // Text and booleans are categories anyway.
             Some(col) if matches!(col.ty(), Some(Type::Text | Type::Bool)) => {}

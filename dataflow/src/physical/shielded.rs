@@ -15,6 +15,7 @@ use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::SortMergeJoinExec;
 use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
@@ -57,6 +58,12 @@ fn has_names_twice(node: &dyn ExecutionPlan) -> bool {
 
 impl PhysicalOptimizerRule for Shielded {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        // Filter pushdown takes time quadratic in the width of a projection, even if there is no filter to push. Sessions have
+        // dynamic filters turned off, so every filter is a `FilterExec`.
+        let pushes_filters = self.rule.name().starts_with(PUSHES_FILTERS);
+        if pushes_filters && !plan.exists(|node| Ok(node.downcast_ref::<FilterExec>().is_some()))? {
+            return Ok(plan);
+        }
         let hidden = plan.transform_up(|node| {
             Ok(if (self.hides)(node.as_ref()) {
                 Transformed::yes(Arc::new(HiddenExec { node }) as _)

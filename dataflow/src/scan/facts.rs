@@ -9,7 +9,7 @@ use datafusion::datasource::physical_plan::parquet::metadata::DFParquetMetadata;
 use parquet::file::metadata::ParquetMetaData;
 
 use crate::error::DataError;
-use crate::parquet_file::ParquetFile;
+use crate::parquet_file::{ParquetFile, find_leaves};
 use crate::text::Scan;
 use crate::types::{self, ColumnSpec};
 
@@ -134,8 +134,7 @@ fn with_real_bounds(column: ColumnStatistics) -> ColumnStatistics {
 
 /// Nulls of a column in one file, where every row group tells and the column is a plain one.
 fn nulls(footer: &ParquetMetaData, column: usize) -> Option<u64> {
-    let roots = footer.file_metadata().schema_descr();
-    let mut leaves = (0..roots.num_columns()).filter(|leaf| roots.get_column_root_idx(*leaf) == column);
+    let mut leaves = find_leaves(footer, column);
     let (leaf, None) = (leaves.next()?, leaves.next()) else { return None };
     footer.row_groups().iter().map(|group| group.column(leaf).statistics()?.null_count_opt()).sum()
 }
@@ -143,10 +142,7 @@ fn nulls(footer: &ParquetMetaData, column: usize) -> Option<u64> {
 /// True where some row group keeps bounds of a column in the form whose order is not defined, or without a number of nulls: the
 /// engine takes that for none.
 fn misleads(footer: &ParquetMetaData, column: usize) -> bool {
-    let roots = footer.file_metadata().schema_descr();
-    let mut chunks = footer.row_groups().iter().flat_map(|group| group.columns().iter().enumerate());
-    chunks.any(|(leaf, chunk)| {
-        roots.get_column_root_idx(leaf) == column
-            && chunk.statistics().is_some_and(|s| s.is_min_max_deprecated() || s.null_count_opt().is_none())
-    })
+    let leaves = find_leaves(footer, column);
+    let mut chunks = footer.row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
+    chunks.any(|chunk| chunk.statistics().is_some_and(|s| s.is_min_max_deprecated() || s.null_count_opt().is_none()))
 }

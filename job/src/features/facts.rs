@@ -1,5 +1,7 @@
 //! What is measured of the training rows before a step can be applied, and what the answers say of a column.
 
+use std::collections::BTreeMap;
+
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sheaf_learn::eigen::eigen;
@@ -141,7 +143,7 @@ pub struct Seen {
 pub type Component = (f64, Vec<f64>);
 
 enum Answer {
-    Moments(Vec<ColumnMoments>),
+    Moments(BTreeMap<String, ColumnMoments>),
     Quantiles(Vec<ColumnQuantiles>),
     Values(Vec<Seen>),
     Words(Vec<ColumnWords>),
@@ -167,7 +169,7 @@ impl<'a> Facts<'a> {
     /// The result is another program's, or no row trains.
     pub fn read(place: &'a str, statistic: &Statistic, result: Value) -> Result<Self, NotFitted> {
         let answer = match statistic {
-            Statistic::Moments => Answer::Moments(moments(place, result)?),
+            Statistic::Moments => Answer::Moments(moments(place, result)?.into_iter().map(|m| (m.name.clone(), m)).collect()),
             Statistic::Quantiles(_) => Answer::Quantiles(read::<QuantilesOutput>(place, result)?.columns),
             Statistic::Values { .. } | Statistic::FewValues(_) => Answer::Values(vocabulary(place, result)?),
             Statistic::Power(_) => Answer::Power(read::<PowerOutput>(place, result)?.columns),
@@ -186,7 +188,7 @@ impl<'a> Facts<'a> {
     /// Nothing can be learnt from its values: there are none, or they are infinite or too large.
     pub fn moments(&self, column: &str) -> Result<Measured, NotFitted> {
         let Answer::Moments(all) = &self.answer else { return Err(absent(self.place, column)) };
-        let m = all.iter().find(|m| m.name == column).ok_or_else(|| absent(self.place, column))?;
+        let m = all.get(column).ok_or_else(|| absent(self.place, column))?;
         if m.infinite > 0 {
             return Err(infinite(self.place, column, m.infinite));
         }

@@ -1,6 +1,8 @@
 //! The columns as static validation sees them: which exist after each step, of what type, and whether
 //! they are features; and the patterns (`*`, `prefix_*`, `-name`) that name several of them.
 
+use std::collections::{HashMap, HashSet};
+
 use serde::{Deserialize, Serialize};
 use sheaf_learn::suggest::nearest;
 
@@ -72,21 +74,46 @@ impl Col {
 }
 
 /// All columns in order: prepared ones first, then those that steps made.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Frame {
     /// The columns, those that were removed too.
     pub cols: Vec<Col>,
+    /// Where each name was put, which makes lookups in a wide frame fast. Steps rename and remove columns in `cols` directly,
+    /// so an entry is only a hint and is checked before it is used.
+    #[serde(skip)]
+    hints: HashMap<String, usize>,
+}
+
+impl PartialEq for Frame {
+    fn eq(&self, other: &Self) -> bool {
+        self.cols == other.cols
+    }
+}
+
+impl FromIterator<Col> for Frame {
+    /// Has the effect of [`Frame::put`] for each column, in linear time.
+    fn from_iter<I: IntoIterator<Item = Col>>(cols: I) -> Self {
+        let mut frame = Self::default();
+        for col in cols {
+            if frame.hints.contains_key(&col.name) {
+                frame.put(col);
+            } else {
+                frame.push(col);
+            }
+        }
+        frame
+    }
 }
 
 impl Frame {
     /// A column that is there.
     pub fn get(&self, name: &str) -> Option<&Col> {
-        self.cols.iter().find(|c| c.name == name && c.gone.is_none())
+        self.position(name).map(|at| &self.cols[at])
     }
 
     /// The same, to be changed.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Col> {
-        self.cols.iter_mut().find(|c| c.name == name && c.gone.is_none())
+        self.position(name).map(|at| &mut self.cols[at])
     }
 
     /// Columns whose values can be read, with their types.
@@ -101,15 +128,22 @@ impl Frame {
 
     /// Where a column stands.
     pub fn position(&self, name: &str) -> Option<usize> {
-        self.cols.iter().position(|c| c.name == name && c.gone.is_none())
+        let is_match = |c: &Col| c.name == name && c.gone.is_none();
+        let hint = self.hints.get(name).copied().filter(|at| self.cols.get(*at).is_some_and(is_match));
+        hint.or_else(|| self.cols.iter().position(is_match))
     }
 
     /// Adds a column at the end, or puts it in the place of one of that name.
     pub fn put(&mut self, col: Col) {
         match self.position(&col.name) {
             Some(at) => self.cols[at] = col,
-            None => self.cols.push(col),
+            None => self.push(col),
         }
+    }
+
+    fn push(&mut self, col: Col) {
+        self.hints.insert(col.name.clone(), self.cols.len());
+        self.cols.push(col);
     }
 
     /// The error for a name that is not there.
@@ -137,12 +171,14 @@ impl Frame {
                         let message = format!("`{pattern}` matches no feature column here; it takes {takes}");
                         errors.push(JobError::at(&place, message).hint("remove it, or name the columns"));
                     }
-                    extend(&mut picked, found);
+                    picked.extend(found);
                 }
-                _ if exact => extend(&mut picked, vec![pattern.clone()]),
+                _ if exact => picked.push(pattern.clone()),
                 _ => errors.push(self.unknown(&place, pattern)),
             }
         }
+        let mut seen = HashSet::new();
+        picked.retain(|name| seen.insert(name.clone()));
         if picked.is_empty() && errors.is_empty() {
             errors.push(JobError::at(path, "no column is left").hint(format!("name columns, or use \"*\" for all {takes}")));
         }
@@ -177,14 +213,6 @@ pub struct Selected {
     pub picked: Vec<String>,
     /// What was wrong with the patterns.
     pub errors: Vec<JobError>,
-}
-
-fn extend(picked: &mut Vec<String>, more: Vec<String>) {
-    for name in more {
-        if !picked.contains(&name) {
-            picked.push(name);
-        }
-    }
 }
 
 /// `a`, `b`, `c` … at most twelve.
