@@ -1,0 +1,180 @@
+"""Files that polars and pyarrow write, and nested JSON, are read as polars, pyarrow and DuckDB read them."""
+
+import datetime
+import io
+import json
+import random
+import re
+import subprocess
+import zipfile
+
+import duckdb
+import polars as pl
+import pyarrow as pa
+import pyarrow.orc
+import pyarrow.parquet as pq
+from program import PROGRAM, Case
+
+
+class FormatCase(Case):
+    def query(self, statement, table):
+        """Returns the rows of a query over the table `t` as dictionaries, and the warnings."""
+        command = [PROGRAM, "sql", statement, "--table", f"t={table}", "--workers", "1", "-o", "arrow"]
+        done = subprocess.run(command, cwd=self.folder, capture_output=True, timeout=300, check=False)
+        self.assertEqual(done.returncode, 0, done.stderr.decode())
+        return pa.ipc.open_stream(done.stdout).read_all().to_pylist(), done.stderr.decode()
+
+    def put(self, name, content):
+        path = self.folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
+        return path
+
+    def error(self, line):
+        return self.sheaf(line, codes=(1, 2, 3)).stderr.decode()
+
+
+def make_frame(rng, first, rows):
+    def column(draw):
+        return [None if rng.random() < 0.2 else draw() for _ in range(rows)]
+
+    day = datetime.date(2026, 1, 1)
+    return pl.DataFrame(
+        {
+            "id": range(first, first + rows),
+            "x": column(rng.random),
+            "flag": column(lambda: rng.random() < 0.5),
+            "text": column(lambda: "é" * rng.randrange(30)),
+            "kind": pl.Series(column(lambda: rng.choice(["red", "green", "blue"])), dtype=pl.Categorical),
+            "day": column(lambda: day + datetime.timedelta(rng.randrange(999))),
+            "vector": column(lambda: [rng.random(), rng.random()]),
+        }
+    )
+
+
+class ArrowFiles(FormatCase):
+    def test_files_and_streams_of_polars_and_pyarrow(self):
+        rng = random.Random(15)
+        writers = [
+            lambda frame, path: frame.write_ipc(path),
+            lambda frame, path: frame.write_ipc(path, compression="zstd", record_batch_size=7),
+            lambda frame, path: frame.write_ipc(path, compression="lz4", compat_level=pl.CompatLevel.oldest()),
+            lambda frame, path: frame.lazy().sink_ipc(path),
+            lambda frame, path: frame.write_ipc_stream(path),
+            lambda frame, path: frame.clear().write_ipc(path),
+            self.write_with_pyarrow,
+        ]
+        (self.folder / "arrow").mkdir()
+        expected = []
+        for number, write in enumerate(writers):
+            path = self.folder / f"arrow/{number}.arrow"
+            write(make_frame(rng, 100 * number, rng.randrange(20, 60)), path)
+            is_file = path.read_bytes().startswith(b"ARROW1")
+            expected += (pl.read_ipc(path) if is_file else pl.read_ipc_stream(path)).to_dicts()
+        self.assertEqual(self.query("SELECT * FROM t ORDER BY id", "arrow")[0], expected)
+
+    @staticmethod
+    def write_with_pyarrow(frame, path):
+        table = frame.to_arrow()
+        with pa.ipc.new_file(path, table.schema) as writer:
+            writer.write_table(table, max_chunksize=5)
+
+    def test_file_of_many_batches_larger_than_one_read(self):
+        rng = random.Random(16)
+        frame = pl.DataFrame({"n": [rng.randrange(10**9) for _ in range(400_000)]})
+        frame.write_ipc(self.folder / "large.arrow", record_batch_size=30_000)
+        rows, _ = self.query("SELECT count(*) AS rows, sum(n) AS total FROM t", "large.arrow")
+        self.assertEqual(rows, [{"rows": frame.height, "total": frame["n"].sum()}])
+
+    def test_truncated_file_is_rejected(self):
+        whole = io.BytesIO()
+        self.write_with_pyarrow(make_frame(random.Random(17), 0, 20), whole)
+        self.put("cut.arrow", whole.getvalue()[:-200])
+        self.assertIn("truncated", self.error("data schema cut.arrow"))
+
+
+class NestedJson(FormatCase):
+    def test_null_objects_make_their_fields_null(self):
+        rng = random.Random(17)
+
+        def maybe(value):
+            return None if rng.random() < 0.3 else value
+
+        def record(number):
+            place = maybe({"zip": maybe(f"z{rng.randrange(9)}"), "x": rng.random()})
+            return {"id": number, "user": maybe({"age": rng.randrange(90), "place": place}), "note": None}
+
+        # The first file has no object at all, so only the second one says what `user` is.
+        self.put("users/a.jsonl", json.dumps({"id": -1, "user": None, "note": None}))
+        self.put("users/b.jsonl", "\n".join(json.dumps(record(number)) for number in range(80)))
+        expected = duckdb.sql(
+            f"""SELECT id, u.age AS user_age, u.place.zip AS user_place_zip, u.place.x AS user_place_x, note
+                FROM (SELECT *, "user" AS u FROM read_json('{self.folder}/users/*', union_by_name = true))
+                ORDER BY id"""
+        )
+        expected = [dict(zip(expected.columns, row, strict=True)) for row in expected.fetchall()]
+        self.assertEqual(self.query("SELECT * FROM t ORDER BY id", "users")[0], expected)
+
+    def test_flat_null_column_and_mixed_field_are_kept(self):
+        self.put("flat.jsonl", '{"a": null, "a_b": 1, "c": "none"}\n{"a": null, "a_b": 2, "c": {"d": 3}}')
+        columns = self.ask("data schema flat.jsonl")["columns"]
+        self.assertEqual([column["name"] for column in columns], ["a", "a_b", "c", "c_d"])
+
+
+class PartitionFolders(FormatCase):
+    def test_spellings_of_one_number_stay_apart(self):
+        for number, code in enumerate(["007", "7", "07", "12"]):
+            self.put(f"codes/code={code}/part.csv", f"id\n{number}\n")
+        rows, warnings = self.query("SELECT id, code FROM t ORDER BY id", "codes")
+        peer = duckdb.sql(f"SELECT id, code FROM read_csv('{self.folder}/codes/*/*', hive_partitioning = true)")
+        self.assertEqual([(row["id"], row["code"]) for row in rows], sorted(peer.fetchall()))
+        self.assertIn("`code=007` and `code=07`", warnings)
+
+    def test_months_are_numbers_and_long_codes_get_a_warning(self):
+        self.put("padded/month=03/zip=04109/part.csv", "id\n1\n")
+        table = self.ask("data schema padded")
+        self.assertEqual([column["type"] for column in table["columns"]], ["int64"] * 3)
+        self.assertEqual(len(table["warnings"]), 1)
+        self.assertIn("zip=04109", table["warnings"][0])
+
+
+class UnsupportedFormats(FormatCase):
+    def test_error_names_the_format(self):
+        (self.folder / "orc").mkdir()
+        pyarrow.orc.write_table(pa.table({"a": [1]}), self.folder / "orc/part-0.orc")
+        self.put("orc/_SUCCESS", "")
+        with zipfile.ZipFile(self.folder / "Book.XLSX", "w") as book:
+            book.writestr("xl/workbook.xml", "<workbook/>")
+        for path, words in [("orc", "ORC"), ("orc/part-0.orc", "ORC"), ("orc/*.orc", "ORC"), ("Book.XLSX", "Excel")]:
+            with self.subTest(path):
+                self.assertRegex(self.error(f"data schema {path}"), f"{words}.*not supported")
+
+    def test_workbook_beside_a_table_is_left_out(self):
+        self.put("mixed/notes.xlsx", b"PK")
+        pq.write_table(pa.table({"a": [1, 2]}), self.folder / "mixed/part.parquet")
+        self.assertEqual(self.ask("data schema mixed")["rows"], 2)
+
+
+class AccountingNegatives(FormatCase):
+    def test_expression_of_the_warning_gives_the_amounts(self):
+        rng = random.Random(26)
+        amounts = [1234.5, -7.25] + [rng.randrange(-(10**8), 10**8) / 100 for _ in range(30)]
+        german = str.maketrans(",.", ".,")
+        styles = {
+            "brackets": lambda x: f"({-x:,.2f})" if x < 0 else f"{x:,.2f}",
+            "dollars": lambda x: f"(${-x:,.2f})" if x < 0 else f"${x:,.2f}",
+            "trailing": lambda x: f"{-x}-" if x < 0 else f"{x}",
+            "german": lambda x: (f"{-x:,.2f}-" if x < 0 else f"{x:,.2f}").translate(german),
+        }
+        lines = [";".join([str(row), *(style(x) for style in styles.values())]) for row, x in enumerate(amounts)]
+        self.put("ledger.csv", "\n".join([";".join(["id", *styles]), *lines]))
+        warnings = "\n".join(self.ask("data schema ledger.csv")["warnings"])
+        found = re.findall(r"column `(\w+)` is text.* write (CAST.*) in the query", warnings)
+        self.assertEqual([name for name, _ in found], list(styles))
+        columns = ", ".join(f'{expression} AS "{name}"' for name, expression in found)
+        rows, _ = self.query(f"SELECT {columns} FROM t ORDER BY id", "ledger.csv")
+        self.assertEqual(rows, [dict.fromkeys(styles, x) for x in amounts])
+
+    def test_text_with_a_footnote_gets_no_warning(self):
+        self.put("notes.csv", "id,note\n1,(1)\n2,late\n3,paid\n")
+        self.assertNotIn("warnings", self.ask("data schema notes.csv"))
