@@ -237,7 +237,8 @@ fn describe(job: &Job, planned: &Planned, columns: Vec<ColumnUse>, scored: Optio
     phases.extend(vec!["prepare for checks"; checks::others(job)]);
     phases.extend((!job.checks.is_empty()).then_some("check"));
     phases.extend(job.write.prepared.as_ref().map(|_| "write prepared"));
-    phases.extend(matches!(job.split, Some(Split::Time(_) | Split::Random { strata: Some(_), .. })).then_some("split"));
+    let reads_rows = matches!(job.split, Some(Split::Time(_) | Split::Random { strata: Some(_), .. }));
+    phases.extend((reads_rows || (job.folds().is_some() && job.fold_group().is_some())).then_some("split"));
     phases.extend(job.model.is_none().then_some(["profile", "fit features"]).into_iter().flatten());
     phases.extend(job.tune.as_ref().map(|_| "tune"));
     phases.extend(job.write.features.as_ref().map(|_| "write features"));

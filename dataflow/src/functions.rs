@@ -10,6 +10,7 @@ mod dates;
 pub(crate) mod extremes;
 pub(crate) mod from_text;
 mod hash_random;
+mod history;
 pub(crate) mod in_range;
 pub(crate) mod interval_length;
 pub mod kept;
@@ -59,7 +60,7 @@ pub(crate) fn all(now_ns: i64) -> Vec<ScalarUDF> {
     let moments = moments::all().map(ScalarUDF::from);
     let (dates, tokens) = (dates::DATES.map(ScalarUDF::from), tokens::TOKENS.map(ScalarUDF::from));
     let all = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(ours);
-    all.chain(moments).chain(dates).chain(tokens).collect()
+    all.chain(moments).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -198,7 +198,7 @@ mod tests {
         Matrix {
             pipeline,
             carried: vec!["id".into()],
-            split: Some(SplitRule::Random { seed: 1, test: 0.5, validation: 0.0, query: None, folds: 0 }),
+            split: Some(SplitRule::Random { seed: 1, test: 0.5, validation: 0.0, query: None, folds: 0, groups: Vec::new() }),
         }
     }
 

@@ -2,12 +2,14 @@
 //! its query or group, where there are such), or by a column that says so. Inside a shard rows are then grouped by segment and
 //! fold, in canonical order in each.
 
+pub mod group_folds;
+
 use arrow::array::{Array, ArrayRef, AsArray, TimestampNanosecondArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, TimeUnit};
 use serde::{Deserialize, Serialize};
 use sheaf_job::features::facts::Seen;
-use sheaf_job::{Bounds, Job, Roles, Split};
+use sheaf_job::{Bounds, GroupFolds, Job, Split};
 use sheaf_learn::hash::{Folds, RandomSplit, time_id};
 use sheaf_learn::shard::{Frame, Segment};
 use sheaf_learn::statistics::strata::Cells;
@@ -38,6 +40,9 @@ pub enum SplitRule {
         /// Folds that training rows are drawn into; 0: none.
         #[serde(default, skip_serializing_if = "is_zero")]
         folds: u32,
+        /// The folds of groups that are assigned instead of hashed.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        groups: GroupFolds,
     },
     /// As random, the same shares of the rows of every class.
     Strata {
@@ -80,6 +85,9 @@ pub struct DrawnFolds {
     count: u32,
     /// Rows with one value of this column stay together; absent: each is drawn by its id.
     group: Option<String>,
+    /// The folds of groups that are assigned instead of hashed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    groups: GroupFolds,
 }
 
 fn is_zero(folds: &u32) -> bool {
@@ -110,16 +118,22 @@ impl SplitRule {
                 folds: folds.unwrap_or(0),
                 cuts: strata.cuts.clone(),
             },
-            Some(Split::Random { test, validation, seed, folds, .. }) => {
-                let Roles { query, group, .. } = &job.columns;
-                let (seed, query) = (seed.unwrap_or(job.seed), query.clone().or_else(|| group.clone()));
-                SplitRule::Random { seed, test: *test, validation: *validation, query, folds: folds.unwrap_or(0) }
+            Some(Split::Random { test, validation, seed, folds, groups, .. }) => {
+                let (seed, query) = (seed.unwrap_or(job.seed), job.fold_group().map(str::to_owned));
+                SplitRule::Random {
+                    seed,
+                    test: *test,
+                    validation: *validation,
+                    query,
+                    folds: folds.unwrap_or(0),
+                    groups: groups.clone(),
+                }
             }
-            Some(Split::Column { column, train, validation, test, folds, joined }) => {
+            Some(Split::Column { column, train, validation, test, folds, joined, groups }) => {
                 let value = |given: &Option<String>, segment: Segment| given.clone().unwrap_or_else(|| segment.name().into());
                 let values = [value(train, Segment::Train), value(validation, Segment::Validation), value(test, Segment::Test)];
-                let group = job.columns.query.clone().or_else(|| job.columns.group.clone());
-                let folds = folds.map(|count| DrawnFolds { seed: job.seed, count, group });
+                let group = job.fold_group().map(str::to_owned);
+                let folds = folds.map(|count| DrawnFolds { seed: job.seed, count, group, groups: groups.clone() });
                 SplitRule::Column { column: column.clone(), values, joined: *joined, folds }
             }
             Some(Split::Time(split)) => {
@@ -172,16 +186,19 @@ impl SplitRule {
     /// The places with the folds of a split by column; `groups` is the column of [`Self::folds_by`].
     pub(crate) fn with_folds(&self, places: Places, row_ids: &[u128], groups: Option<&ArrayRef>) -> Result<Places, FitError> {
         let SplitRule::Column { folds: Some(drawn), .. } = self else { return Ok(places) };
-        let groups = groups.map(queries::ids).transpose().map_err(|e| FitError::Data(e.to_string()))?;
+        let ids = groups.map(queries::ids).transpose().map_err(|e| FitError::Data(e.to_string()))?;
         let fold = Folds::new(drawn.seed, "fold", drawn.count);
-        let folds = groups.as_deref().unwrap_or(row_ids).iter().map(|id| fold.of(*id)).collect();
+        let mut folds: Vec<u32> = ids.as_deref().unwrap_or(row_ids).iter().map(|id| fold.of(*id)).collect();
+        if let Some(groups) = groups {
+            group_folds::apply_assignment(&drawn.groups, groups, &mut folds)?;
+        }
         Ok(Places { folds, of: drawn.count, ..places })
     }
 
     /// Where each of `rows` rows stands; `column` is the column that the rule reads, if it does.
     pub(crate) fn places(&self, rows: usize, row_ids: &[u128], column: Option<&ArrayRef>) -> Result<Places, FitError> {
         let segments = match (self, column) {
-            (SplitRule::Random { seed, test, validation, query, folds }, values) => {
+            (SplitRule::Random { seed, test, validation, query, folds, groups }, values) => {
                 let split = RandomSplit::new(*seed, *test, *validation);
                 let drawn = match (query, values) {
                     (Some(_), Some(values)) => &queries::ids(values).map_err(|e| FitError::Data(e.to_string()))?,
@@ -189,7 +206,10 @@ impl SplitRule {
                     (None, _) => row_ids,
                 };
                 let (fold, of) = (Folds::new(*seed, "fold", *folds), *folds);
-                let folds = if of == 0 { Vec::new() } else { drawn.iter().map(|id| fold.of(*id)).collect() };
+                let mut folds = if of == 0 { Vec::new() } else { drawn.iter().map(|id| fold.of(*id)).collect() };
+                if let Some(values) = values {
+                    group_folds::apply_assignment(groups, values, &mut folds)?;
+                }
                 let segments = drawn.iter().map(|id| split.segment(*id)).collect();
                 return Ok(Places { segments, left_out: Vec::new(), folds, of });
             }
@@ -437,7 +457,8 @@ mod tests {
 
     #[test]
     fn folds_are_of_one_size_and_keep_groups_whole() {
-        let rule = SplitRule::Random { seed: 3, test: 0.2, validation: 0.0, query: Some("q".into()), folds: 5 };
+        let rule =
+            SplitRule::Random { seed: 3, test: 0.2, validation: 0.0, query: Some("q".into()), folds: 5, groups: Vec::new() };
         let column: ArrayRef = Arc::new(arrow::array::Int64Array::from_iter_values((0..40_000).map(|i| i / 4)));
         let places = rule.places(40_000, &[], Some(&column)).unwrap();
         assert!(places.folds.chunks(4).all(|group| group.iter().all(|fold| *fold == group[0])));
@@ -448,7 +469,8 @@ mod tests {
 
     #[test]
     fn rows_of_a_query_are_drawn_together() {
-        let rule = SplitRule::Random { seed: 3, test: 0.5, validation: 0.0, query: Some("q".into()), folds: 0 };
+        let rule =
+            SplitRule::Random { seed: 3, test: 0.5, validation: 0.0, query: Some("q".into()), folds: 0, groups: Vec::new() };
         let column: ArrayRef = Arc::new(arrow::array::Int64Array::from_iter_values((0..4000).map(|i| i / 4)));
         let segments = rule.places(4000, &[], Some(&column)).unwrap().segments;
         assert!(segments.chunks(4).all(|query| query.iter().all(|s| *s == query[0])));

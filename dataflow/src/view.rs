@@ -105,6 +105,8 @@ pub enum RowIds {
     OfRows,
     /// The hash of these columns' values. A row with a null in one of them is left out.
     OfColumns(Vec<String>),
+    /// The hash of this column's value, which the rows of a group share. No row is left out.
+    OfGroups(String),
 }
 
 impl View {
@@ -157,7 +159,8 @@ impl View {
 
     /// Prepared columns that the view reads, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
-        let mut out = self.lowered().1;
+        let (ops, mut out) = self.lowered();
+        out.extend(self.group(&ops).map(String::from));
         let target = self.target.as_ref().map(|t| t.column.as_str());
         let roles = [target, self.weight.as_deref(), self.offset.as_deref(), self.query.as_deref(), self.split.reads()];
         out.extend(roles.into_iter().flatten().chain(self.split.folds_by()).map(String::from));
@@ -169,6 +172,14 @@ impl View {
             out.extend(crate::features::expression::mentioned(filter, &self.columns, &self.params));
         }
         out.into_iter().collect()
+    }
+
+    /// Returns the column that takes the place of row ids, where the folds of an encoder are counted or applied.
+    fn group<'a>(&'a self, ops: &'a [Typed]) -> Option<&'a str> {
+        match &self.row_ids {
+            RowIds::OfGroups(column) => Some(column),
+            _ => run::cross_fitting_group(ops),
+        }
     }
 
     /// The SQL conditions over prepared columns that it looks at.

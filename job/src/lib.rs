@@ -10,6 +10,7 @@ mod evaluate;
 pub mod features;
 pub mod file;
 mod format;
+pub mod history;
 mod monitor;
 pub mod reading;
 pub mod reference;
@@ -31,7 +32,7 @@ pub use evaluate::{Baseline, Confidence, Contest, Evaluate, Explanation, FOLDS, 
 pub use format::Format;
 pub use monitor::{Bound, Monitor, WITHOUT_LABELS};
 pub use scoring::{LabelUse, ScoringInput, TrainingTable};
-pub use split::{Split, Strata};
+pub use split::{GroupFolds, Split, Strata};
 pub use time_split::{Bounds, Since, TimeSplit, written as written_time};
 pub use tune::{MOST_TRIALS, Tune};
 
@@ -370,7 +371,7 @@ pub struct PredictSection {
     /// Folder to write, here or in an object store.
     pub to: String,
     /// What becomes of rows that are there.
-    #[serde(default, skip_serializing_if = "Mode::is_overwrite")]
+    #[serde(default, skip_serializing_if = "Mode::is_default")]
     pub mode: Mode,
     /// What the folder becomes that is not there yet; absent: one of Parquet files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -384,20 +385,22 @@ pub struct PredictSection {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// They are replaced, if the same job wrote them.
+    /// No mode was given. They are replaced if the same job wrote all of them; otherwise the job is rejected.
     #[default]
+    ReplaceOwn,
+    /// As the default, except that the rows of a Delta table are replaced whoever wrote them: they stay in its history.
     Overwrite,
     /// They stay, and the new rows stand in files beside theirs.
     Append,
 }
 
 impl Mode {
-    /// All of them, by the names that job files have for them.
+    /// The modes that a job file can name.
     pub const ALL: [(&'static str, Mode); 2] = [("overwrite", Mode::Overwrite), ("append", Mode::Append)];
 
-    /// What is not said in documents.
-    pub fn is_overwrite(&self) -> bool {
-        *self == Self::Overwrite
+    /// Returns whether this is the default, which documents omit.
+    pub fn is_default(&self) -> bool {
+        *self == Self::ReplaceOwn
     }
 }
 
@@ -410,7 +413,7 @@ pub struct Write {
     /// The feature matrix, with key and roles beside it.
     pub features: Option<String>,
     /// What becomes of rows that are there.
-    #[serde(skip_serializing_if = "Mode::is_overwrite")]
+    #[serde(skip_serializing_if = "Mode::is_default")]
     pub mode: Mode,
     /// What folders become that are not there yet; absent: ones of Parquet files.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Bounds, TimeSplit};
+use crate::{Bounds, Job, Roles, TimeSplit};
+
+/// The cross-validation fold of each group, sorted by the group's canonical text. Rows with a null are one group.
+pub type GroupFolds = Vec<(Option<String>, u32)>;
 
 /// How rows get their segment.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -25,6 +28,9 @@ pub enum Split {
         /// The same shares of the rows of every value of a column.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         strata: Option<Strata>,
+        /// The folds of groups, if there are few; known once the rows have been counted.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        groups: GroupFolds,
     },
     /// By a text column that says `train`, `validation` or `test` (values can be renamed).
     Column {
@@ -45,9 +51,26 @@ pub enum Split {
         /// Validation rows train as well: [`Split::joined`]. Nobody can say so in a job.
         #[serde(skip)]
         joined: bool,
+        /// The folds of groups, if there are few; known once the rows have been counted.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        groups: GroupFolds,
     },
     /// By time: what is newest tests.
     Time(TimeSplit),
+}
+
+impl Roles {
+    /// Returns the column whose rows of one value are drawn together, in a split and in the folds of an encoder.
+    pub fn split_group(&self) -> Option<&str> {
+        self.query.as_deref().or(self.group.as_deref())
+    }
+}
+
+impl Job {
+    /// Returns the column whose rows of one value stay in one fold. Folds of a split by time are periods instead.
+    pub fn fold_group(&self) -> Option<&str> {
+        self.columns.split_group().filter(|_| !matches!(self.split, Some(Split::Time(_))))
+    }
 }
 
 impl Split {

@@ -76,7 +76,10 @@ fn the_example_of_the_grammar_is_read() {
     assert_eq!(job.tables[0].csv.null, ["NA"]);
     assert_eq!(job.prepare.unwrap(), "SELECT *, extract(hour FROM at) AS hour\nFROM transactions WHERE at < $as_of");
     assert_eq!(job.columns.key, ["transaction_id"]);
-    assert_eq!(job.split, Some(Split::Random { test: 0.2, validation: 0.1, seed: None, folds: None, strata: None }));
+    assert_eq!(
+        job.split,
+        Some(Split::Random { test: 0.2, validation: 0.1, seed: None, folds: None, strata: None, groups: Vec::new() })
+    );
     let names: Vec<_> = job.checks.iter().map(|c| c.name.as_str()).collect();
     let expected = [
         "not_null(amount, is_fraud)",
@@ -138,7 +141,10 @@ fn parameters_are_set_in_their_type_and_substituted() {
     let job = good(CARD_FRAUD, &given).job;
     assert_eq!(job.tables[1].path, "s3://lake/$x/transactions/");
     assert_eq!(job.tables[0].path, "/else/c.csv");
-    assert_eq!(job.split, Some(Split::Random { test: 0.3, validation: 0.1, seed: None, folds: None, strata: None }));
+    assert_eq!(
+        job.split,
+        Some(Split::Random { test: 0.3, validation: 0.1, seed: None, folds: None, strata: None, groups: Vec::new() })
+    );
     let text = "version: 1\nname: small\nparams: {region: {env: SHEAF_TEST_REGION, default: us}, day: {env: NONE, default: 2026-01-02}}\n\
                 tables: {rows: \"./$region/${day}/$$/$now.parquet\"}\n";
     let job = good(text, &overrides()).job;

@@ -34,7 +34,7 @@ pub struct Predict {
     /// Folder to write, here or in an object store.
     pub to: String,
     /// What becomes of rows that are there.
-    #[serde(default, skip_serializing_if = "Mode::is_overwrite")]
+    #[serde(default, skip_serializing_if = "Mode::is_default")]
     pub mode: Mode,
     /// What the folder becomes that is not there yet; absent: one of Parquet files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -183,8 +183,26 @@ impl Order {
                 table.rules = old.rules;
                 table.csv.delimiter.get_or_insert(',');
             }
+            // Older versions stored the view of a history without its specification.
+            if table.sql.as_deref().map(sheaf_job::history::without_spec) == old.sql.as_deref() {
+                table.sql.clone_from(&old.sql);
+            }
+        }
+        // Earlier releases stored an explicit `overwrite` as the default mode.
+        for (mode, old) in again.modes().into_iter().zip(earlier.clone().modes()) {
+            if old.is_default() && *mode == Mode::Overwrite {
+                *mode = *old;
+            }
         }
         again == *earlier
+    }
+
+    /// Returns the modes of all outputs.
+    fn modes(&mut self) -> Vec<&mut Mode> {
+        match self {
+            Order::Run { job } => job.predict.iter_mut().map(|section| &mut section.mode).chain([&mut job.write.mode]).collect(),
+            Order::Predict(predict) => vec![&mut predict.mode],
+        }
     }
 
     /// All tables that it names.

@@ -83,13 +83,12 @@ impl HeldOut {
                     let model =
                         if self.job.evaluate.chooses() { Some(documents.put(&(&scoring, &fitted.model)).await?) } else { None };
                     let gave_up = !fitted.converged && learners[0].params.contains_key(outlook::NAME);
-                    out.push(Tested {
-                        iterations: fitted.iterations,
-                        gave_up,
-                        measured,
-                        warnings: fitted.warnings.clone(),
-                        model,
-                    });
+                    let mut warnings = fitted.warnings.clone();
+                    if measured.rows == 0 {
+                        warnings
+                            .push("no rows are held out, so the metrics are undefined; use fewer folds or more rows".to_owned());
+                    }
+                    out.push(Tested { iterations: fitted.iterations, gave_up, measured, warnings, model });
                 }
             }
         }

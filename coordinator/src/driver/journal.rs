@@ -39,6 +39,11 @@ impl Journal {
         self.phases.get(&phase)?.finished.as_ref().map(|finished| &finished.document)
     }
 
+    /// Returns the name of a phase that has been entered.
+    pub fn name(&self, phase: u32) -> Option<&str> {
+        self.phases.get(&phase).map(|record| record.name.as_str())
+    }
+
     /// When a phase was entered that has not finished.
     pub fn entered(&self, phase: u32) -> Option<Millis> {
         self.phases.get(&phase).filter(|record| record.finished.is_none()).map(|record| record.entered)

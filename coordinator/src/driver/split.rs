@@ -1,10 +1,12 @@
-//! Splits that follow from all rows: where segments by time begin, and how the rows of each class are cut.
+//! Splits that follow from all rows: where segments by time begin, how the rows of each class are cut, and which fold
+//! each of a few groups gets.
 
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::Planned;
+use sheaf_dataflow::split::group_folds;
 use sheaf_dataflow::{strata, times};
 use sheaf_job::features::Type;
-use sheaf_job::{Job, Split, Strata, TimeSplit, written_time};
+use sheaf_job::{GroupFolds, Job, Split, Strata, TimeSplit, written_time};
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::fault::Fault;
 
@@ -17,7 +19,8 @@ pub async fn settle(driver: &mut Driver, job: &Job, planned: &Planned, dataset: 
         Some(split @ Split::Random { strata: Some(strata), .. }) => {
             by_class(driver, job, (split, strata), planned, dataset).await?
         }
-        _ => return Ok(job.clone()),
+        Some(split) => by_group(driver, job, split, planned, dataset).await?,
+        None => return Ok(job.clone()),
     };
     Ok(Job { split: Some(settled), ..job.clone() })
 }
@@ -65,7 +68,31 @@ async fn by_class(
         }
     };
     let strata = Some(Strata { cuts, ..strata.clone() });
-    Ok(Split::Random { test: *test, validation: *validation, seed: *seed, folds: *folds, strata })
+    Ok(Split::Random { test: *test, validation: *validation, seed: *seed, folds: *folds, strata, groups: Vec::new() })
+}
+
+/// Assigns groups to folds, if the job has both.
+async fn by_group(driver: &mut Driver, job: &Job, split: &Split, planned: &Planned, dataset: &Dataset) -> Result<Split, Fault> {
+    let mut split = split.clone();
+    let Some(column) = job.fold_group().filter(|_| job.folds().is_some()) else { return Ok(split) };
+    // A job that an older version began has no such phase in its journal, and goes on with hashed folds.
+    if driver.journal.name(driver.phase).is_some_and(|name| name != "split") {
+        return Ok(split);
+    }
+    let assigned = match driver.enter::<GroupFolds>("split", "by group").await? {
+        Some(assigned) => assigned,
+        None => {
+            let request = group_folds::count_request(job, column, &planned.schema);
+            let counted = phases::measure(driver, dataset, request, false).await?.0;
+            let assigned = group_folds::assign_groups(job, column, counted)?;
+            driver.finish(&assigned).await?;
+            assigned
+        }
+    };
+    if let Split::Random { groups, .. } | Split::Column { groups, .. } = &mut split {
+        *groups = assigned;
+    }
+    Ok(split)
 }
 
 /// The shares of rows up to the ends of test, validation and every fold but the last.

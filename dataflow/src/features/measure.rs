@@ -200,7 +200,11 @@ impl<'a> Wave<'a> {
         if self.asked.iter().any(|(statistic, _)| statistic.reads_target()) {
             (view.target, view.weight) = (fitting.target.clone(), fitting.roles.weight.clone());
             view.target_transform = fitting.roles.target_transform;
-            view.row_ids = RowIds::OfRows;
+            // Encoders draw their folds by group, unless the folds are periods of time.
+            let draws =
+                self.asked.iter().any(|(statistic, _)| matches!(statistic, Statistic::Targets { cuts, .. } if cuts.is_empty()));
+            let group = fitting.roles.split_group().filter(|_| draws);
+            view.row_ids = group.map_or(RowIds::OfRows, |group| RowIds::OfGroups(group.to_owned()));
         }
         let (name, params) = match self.asked.as_slice() {
             [(statistic, _)] => statistic.program(),

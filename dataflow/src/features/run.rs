@@ -153,7 +153,7 @@ pub(crate) struct Rows<'a> {
 
 /// The rows that train, among others.
 pub(crate) struct Training<'a> {
-    /// Ids of all rows.
+    /// The ids by which all rows are drawn into folds: their own, or those of their groups or times.
     pub ids: &'a [u128],
     /// Whether a row is one of them.
     pub is: &'a dyn Fn(usize) -> bool,
@@ -162,6 +162,14 @@ pub(crate) struct Training<'a> {
 /// Whether operations give training rows another form than others.
 pub(crate) fn tell_training_rows(ops: &[Typed]) -> bool {
     ops.iter().any(|typed| matches!(&typed.op, Op::Table(table) if table.crossed.is_some()))
+}
+
+/// Returns the column by which cross-fitted operations draw their folds, if it is not the row id. A job has at most one.
+pub(crate) fn cross_fitting_group(ops: &[Typed]) -> Option<&str> {
+    ops.iter().find_map(|typed| match &typed.op {
+        Op::Table(table) => table.crossed.as_ref()?.group.as_deref(),
+        _ => None,
+    })
 }
 
 /// An operation ready to run.

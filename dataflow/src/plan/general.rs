@@ -124,7 +124,7 @@ pub(super) async fn plan(
     let state = session.state();
     let optimised = state.optimize(&logical).map_err(failed)?;
     let operators = state.query_planner().create_physical_plan(&optimised, &state).await.map_err(failed)?;
-    let odd = of_tables(&open, query);
+    let odd = [of_tables(&open, query), sql::history::zone_warnings(job, &open)?].concat();
     let rows = match &query.shape {
         QueryShape::RowWise { table, .. } => open.iter().find(|(name, _)| name == table).map_or(0, |(_, table)| table.rows()),
         QueryShape::General => 0,

@@ -7,6 +7,7 @@ mod catalog;
 mod distinct_from;
 mod division;
 mod elsewhere;
+pub(crate) mod history;
 mod limits;
 mod local;
 pub(crate) mod mentions;
@@ -158,7 +159,9 @@ fn planned<'a>(
         let mut scope = Scope::new(session, tables)?;
         let mut known = Names::default();
         for view in views {
-            let Planned { query, relations } = one(&scope, &known, &view.sql, values, now_ns, (&view.path, false)).await?;
+            let (view_sql, warnings) = history::specialize_view(&view.sql, &scope)?;
+            let Planned { mut query, relations } = one(&scope, &known, &view_sql, values, now_ns, (&view.path, false)).await?;
+            query.warnings.extend(warnings);
             let planned = Planned { query: query.unordered(&view.path), relations };
             known.add(view, &planned);
             scope.add_view(view, planned.query.plan)?;

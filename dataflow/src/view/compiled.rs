@@ -41,6 +41,8 @@ pub struct CompiledView {
     query: Option<Reading>,
     split: Option<Reading>,
     folds_by: Option<Reading>,
+    /// The column by which encoders draw their folds.
+    group: Option<Reading>,
     ids: Vec<Reading>,
     filters: BTreeMap<String, Condition>,
     /// Of each output that stands beside the steps.
@@ -84,6 +86,7 @@ impl CompiledView {
             beside: view.outputs.iter().map(beside).collect::<Result<_, _>>()?,
             schema: view.schema(),
             starts,
+            group: role(view.group(&ops), None)?,
             ops: run::compile(ops, session)?,
             target: role(target.map(|t| t.column.as_str()), target.map(|t| t.data_type))?,
             weight: role(view.weight.as_deref(), None)?,
@@ -209,7 +212,9 @@ impl CompiledView {
             let left_out = places.left_out.get(row).copied().unwrap_or(false);
             places.segments[row] == Segment::Train && !held_out && !left_out
         };
-        run::run(&self.ops, &mut columns, &Rows { count: rows, training: Training { ids: row_ids, is: &trains } })?;
+        let group_ids = self.group.as_ref().map(|group| group.ids(batch)).transpose()?;
+        let fold_ids = group_ids.as_deref().unwrap_or(row_ids);
+        run::run(&self.ops, &mut columns, &Rows { count: rows, training: Training { ids: fold_ids, is: &trains } })?;
         let queries = self.query.as_ref().map(|query| query.queries(batch, &places.segments)).transpose()?;
         let grouped = group(&places);
         let outputs = self.view.outputs.iter().zip(&self.beside).map(|(output, beside)| match beside {
@@ -225,7 +230,7 @@ impl CompiledView {
             weight: self.role("weight", &self.weight, batch)?.map(|v| grouped.apply(v).into()),
             offset: self.role("offset", &self.offset, batch)?.map(|v| grouped.apply(v).into()),
             query: queries.map(|v| grouped.apply(v).into()),
-            row_ids: self.read_ids(batch, row_ids)?.map(|v| grouped.apply(v).into()),
+            row_ids: self.read_ids(batch, row_ids, fold_ids)?.map(|v| grouped.apply(v).into()),
         };
         Ok((shard, grouped.frame))
     }
@@ -285,10 +290,11 @@ impl CompiledView {
         }
     }
 
-    fn read_ids(&self, batch: &RecordBatch, row_ids: &[u128]) -> Result<Option<Vec<u128>>, FitError> {
+    fn read_ids(&self, batch: &RecordBatch, row_ids: &[u128], group_ids: &[u128]) -> Result<Option<Vec<u128>>, FitError> {
         match &self.view.row_ids {
             RowIds::Without => Ok(None),
             RowIds::OfRows => Ok(Some(row_ids.to_vec())),
+            RowIds::OfGroups(_) => Ok(Some(group_ids.to_vec())),
             RowIds::OfColumns(_) => {
                 let mut hashers = vec![ValueHasher::new(); batch.num_rows()];
                 for reading in &self.ids {
@@ -303,6 +309,11 @@ impl CompiledView {
 impl Reading {
     pub(crate) fn read(&self, batch: &RecordBatch) -> Result<ArrayRef, FitError> {
         cast_to(&self.name, batch.column(self.at), self.ty)
+    }
+
+    /// Returns the hash of each row's value.
+    fn ids(&self, batch: &RecordBatch) -> Result<Vec<u128>, FitError> {
+        queries::ids(&self.read(batch)?).map_err(|e| FitError::Data(e.to_string()))
     }
 
     /// Number of each row's query, where no query stands in several segments.

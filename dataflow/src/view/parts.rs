@@ -84,7 +84,7 @@ impl View {
             offset: self.offset.clone().filter(|_| wanted(Part::Offset)),
             query: self.query.clone().filter(|_| wanted(Part::Query)),
             row_ids: match self.row_ids {
-                RowIds::OfRows if !wanted(Part::RowIds) => RowIds::Without,
+                RowIds::OfRows | RowIds::OfGroups(_) if !wanted(Part::RowIds) => RowIds::Without,
                 // Columns of ids choose the rows as well.
                 _ => self.row_ids.clone(),
             },
@@ -98,7 +98,9 @@ impl View {
             _ => &[],
         };
         let filter = self.filter.as_deref().map(|f| (f, &self.params));
-        text(&Frame { split: &self.split, filter, not_null })
+        let frame = text(&Frame { split: &self.split, filter, not_null });
+        // The name of every part repeats it, and a split may list a thousand groups.
+        if frame.len() > 1024 { format!("{:x}", Sha256::digest(frame)) } else { frame }
     }
 
     fn made(&self, all: &Lowered, trail: &Trail<'_>, name: &str, source: &Source) -> String {
@@ -181,8 +183,10 @@ mod tests {
     #[test]
     fn another_order_of_rows_is_another_part() {
         let plain = view(Source::Feature, Vec::new());
-        let split =
-            View { split: SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, query: None, folds: 0 }, ..plain.clone() };
+        let split = View {
+            split: SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, query: None, folds: 0, groups: Vec::new() },
+            ..plain.clone()
+        };
         let filtered = View { filter: Some("x > 0".into()), ..plain.clone() };
         let distinct = View { row_ids: RowIds::OfColumns(vec!["z".into()]), ..plain.clone() };
         for other in [split, filtered, distinct] {
@@ -192,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_fold_that_is_held_out_changes_no_part() {
-        let split = SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, query: None, folds: 5 };
+        let split = SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, query: None, folds: 5, groups: Vec::new() };
         let whole = View { split, ..view(Source::Feature, Vec::new()) };
         assert_eq!(names(&View { held_out: Some(3), ..whole.clone() }), names(&whole));
     }

@@ -126,10 +126,12 @@ impl Past {
                 tables.extend(table.sql.clone().map(again));
                 let known = table.time.as_ref().map(|known| {
                     let (name, known) = (quoted(&table.name), quoted(known));
-                    again(format!(
-                        "SELECT * FROM {name} WHERE {known} IS NULL OR CAST({known} AS TIMESTAMP) <= {}",
-                        instant(*date)
-                    ))
+                    // A time beyond the range of nanoseconds, such as 9999-12-31, lies before or after every date.
+                    let (within, beyond) = (
+                        format!("TRY_CAST({known} AS TIMESTAMP) <= {}", instant(*date)),
+                        format!("CAST(CAST({known} AS TIMESTAMP(0)) AS BIGINT) < 0"),
+                    );
+                    again(format!("SELECT * FROM {name} WHERE {known} IS NULL OR coalesce({within}, {beyond})"))
                 });
                 tables.extend(known);
             }

@@ -260,6 +260,9 @@ pub struct Crossed {
     /// Times at which folds begin after the first, nanoseconds since 1970, where rows are split by time; each was learnt from those before it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cuts: Vec<i64>,
+    /// The prepared column by which rows are drawn instead of by their ids, so that a group lies in one fold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
 }
 
 /// Numbers of the categories of a table.

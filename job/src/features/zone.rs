@@ -61,16 +61,20 @@ fn ahead(text: &str) -> Option<i32> {
 pub(super) fn zone(written: Option<String>, planner: &mut Planner<'_>) -> Option<String> {
     let written = written.filter(|zone| zone != "UTC")?;
     if Zone::read(&written).is_none() {
-        let names = TZ_VARIANTS.iter().map(|zone| zone.name());
-        // People know the city: `Berlin`.
-        let city = names.clone().find(|name| name.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(&written)));
-        let hint = match city.or_else(|| nearest(&written, names)) {
-            Some(name) => format!("did you mean `{name}`?"),
-            None => "write a name of the IANA database, for example Europe/Berlin, or +02:00".into(),
-        };
-        planner.error("zone", format!("`{written}` is no time zone"), hint);
+        planner.error("zone", format!("`{written}` is no time zone"), suggest_zone(&written));
     }
     Some(written)
+}
+
+/// Returns the hint for an unknown time zone.
+pub(crate) fn suggest_zone(written: &str) -> String {
+    let names = TZ_VARIANTS.iter().map(|zone| zone.name());
+    // Users often write only the city: `Berlin`.
+    let city = names.clone().find(|name| name.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(written)));
+    match city.or_else(|| nearest(written, names)) {
+        Some(name) => format!("did you mean `{name}`?"),
+        None => "write a name of the IANA database, for example Europe/Berlin, or +02:00".into(),
+    }
 }
 
 #[cfg(test)]

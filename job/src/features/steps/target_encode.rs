@@ -93,6 +93,7 @@ pub(super) fn plan(
         _ => Vec::new(),
     };
     let folds = if cuts.is_empty() { folds.max(2) } else { cuts.len() as u32 + 1 };
+    let group = planner.job.columns.split_group().filter(|_| cuts.is_empty()).map(str::to_owned);
     let statistic = Statistic::Targets { limit: MOST_CATEGORIES, folds, seed, cuts: cuts.clone() };
     vec![Planned::learn(label, statistic, names, ops, move |op, facts| {
         if let Op::Table(table) = op {
@@ -102,7 +103,14 @@ pub(super) fn plan(
             (table.numbers, table.unseen, table.missing) = (whole.of, whole.unseen, whole.missing);
             let others = |fold: usize| move |other: usize| if by_time { other < fold } else { other != fold };
             let folds = (0..seen.all.0.len()).map(|fold| numbers(seen, &others(fold), &encode)).collect();
-            table.crossed = Some(Crossed { seed, folds, cuts: cuts.clone() });
+            table.crossed = Some(Crossed { seed, folds, cuts: cuts.clone(), group: group.clone() });
+            if let Some(group) = group.as_ref().filter(|_| seen.all.0.iter().filter(|fold| fold.weight > 0.0).count() < 2) {
+                let warning = format!(
+                    "is encoded as a constant in the training rows, because all groups of `{group}` lie in one fold; raise \
+                     `folds`, or group by a column with more distinct values"
+                );
+                facts.warn(&table.column, &warning);
+            }
         }
         Ok(())
     })]

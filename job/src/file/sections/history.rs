@@ -1,31 +1,24 @@
-//! `history`: what each row could know of event tables at its own time. It becomes a view of that name behind all tables, so that planning,
-//! training and scoring meet nothing new.
-//!
-//! Rows and events stand in one timeline for each entity ([`timeline`]), and windows over it sum up events alone: one pass for all tables and windows.
-
-mod timeline;
+//! Reads the `history` section: point-in-time features of event tables. It becomes a view of that name after all tables,
+//! so that planning, training and scoring treat it like any other; see [`crate::history`].
 
 use serde_json::{Value, json};
 
 use crate::Table;
+use crate::features::zone::{Zone, suggest_zone};
 use crate::file::Place;
 use crate::file::read::{Fields, Grammar, Reader, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
-use timeline::{Events, Timeline, Window};
-
-/// The view's name.
-pub const NAME: &str = "history";
+use crate::history::{EventFeature, EventSource, HistorySpec, Lookback, NAME, TimedTable};
 
 const ROWS: &str = "rows";
 const BY: &str = "by";
 const WINDOWS: &str = "windows";
+const ZONE: &str = "zone";
 
 /// What can be said of the events in a window.
 struct Function {
     name: &'static str,
-    /// What it is called in SQL.
-    sql: &'static str,
     takes: Takes,
 }
 
@@ -35,8 +28,6 @@ enum Takes {
     Events,
     /// Columns, each in every window.
     Columns,
-    /// The same, equal values once.
-    Values,
     /// Columns, without a window.
     Latest,
     /// `true`, without a window.
@@ -46,15 +37,15 @@ enum Takes {
 }
 
 const FUNCTIONS: &[Function] = &[
-    Function { name: "count", sql: "count", takes: Takes::Events },
-    Function { name: "distinct", sql: "count", takes: Takes::Values },
-    Function { name: "sum", sql: "sum", takes: Takes::Columns },
-    Function { name: "mean", sql: "avg", takes: Takes::Columns },
-    Function { name: "min", sql: "min", takes: Takes::Columns },
-    Function { name: "max", sql: "max", takes: Takes::Columns },
-    Function { name: "last", sql: "max", takes: Takes::Latest },
-    Function { name: "since", sql: "max", takes: Takes::Since },
-    Function { name: "lag", sql: "max", takes: Takes::Lags },
+    Function { name: "count", takes: Takes::Events },
+    Function { name: "distinct", takes: Takes::Columns },
+    Function { name: "sum", takes: Takes::Columns },
+    Function { name: "mean", takes: Takes::Columns },
+    Function { name: "min", takes: Takes::Columns },
+    Function { name: "max", takes: Takes::Columns },
+    Function { name: "last", takes: Takes::Latest },
+    Function { name: "since", takes: Takes::Since },
+    Function { name: "lag", takes: Takes::Lags },
 ];
 
 const EVENTS: Grammar = Grammar {
@@ -80,7 +71,7 @@ const EVENTS: Grammar = Grammar {
 /// What the rows have in common with all tables.
 struct Common {
     by: Vec<String>,
-    windows: Vec<Window>,
+    windows: Vec<Lookback>,
 }
 
 /// Reads the section; `tables` are those of the job.
@@ -108,19 +99,43 @@ pub fn read(reader: &mut Reader<'_>, place: Place, node: &Node, tables: &[Table]
     let by = reader.names(&by.value, &join(NAME, BY))?;
     let windows = match find(WINDOWS) {
         Some(entry) => windows(reader, &entry.value, &join(NAME, WINDOWS), true)?,
-        None => vec![Window::all()],
+        None => vec![Lookback::all()],
     };
     let common = Common { by, windows };
-    let (mut timeline, mut is_good) = (Timeline::new(common.by.clone()), true);
-    for entry in entries.iter().filter(|entry| ![ROWS, BY, WINDOWS].contains(&entry.key.as_str()) && !entry.value.is_null()) {
-        is_good &= events(reader, entry, &common, tables, &mut timeline).is_some();
-    }
-    if is_good && timeline.events.is_empty() {
+    // A table of events may be called `zone` too. Its value is a map.
+    let is_zone = |entry: &Entry| entry.key == ZONE && !matches!(entry.value.value, Yaml::Map(_));
+    let zone = match find(ZONE).filter(|entry| is_zone(entry)) {
+        Some(entry) => Some(read_zone(reader, &entry.value)?),
+        None => None,
+    };
+    let is_source =
+        |entry: &&Entry| ![ROWS, BY, WINDOWS].contains(&entry.key.as_str()) && !is_zone(entry) && !entry.value.is_null();
+    let sources: Vec<_> = entries.iter().filter(is_source).map(|entry| events(reader, entry, &common, tables)).collect();
+    if sources.is_empty() {
         reader.error(place, NAME, "`history` has no events").help("say what is known of a table: `sessions: {count: true}`");
         return None;
     }
     reader.spans.insert(join("tables", NAME), place);
-    is_good.then(|| Table { made: timeline.made.clone(), ..Table::view(NAME, timeline.sql(rows, time)) })
+    let rows = TimedTable { name: rows.name.clone(), time: time.to_owned(), by: common.by };
+    let spec = HistorySpec { rows, zone, sources: sources.into_iter().collect::<Option<_>>()? };
+    match spec.to_view() {
+        Ok(view) => Some(view),
+        Err(error) => {
+            reader.error(place, NAME, error.message);
+            None
+        }
+    }
+}
+
+fn read_zone(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
+    let at = join(NAME, ZONE);
+    let zone = reader.name(node, &at)?;
+    if Zone::read(&zone).is_none() {
+        let place = reader.place(&at, node);
+        reader.error(place, &at, format!("unknown time zone `{}`", shorten(&zone))).help(suggest_zone(&zone));
+        return None;
+    }
+    Some(zone)
 }
 
 /// A table and the column that says when its rows were known.
@@ -142,25 +157,26 @@ fn timed<'t>(reader: &mut Reader<'_>, place: Place, at: &str, name: &str, tables
 }
 
 /// Stretches of time; `all` is one of them where it may be.
-fn windows(reader: &mut Reader<'_>, node: &Node, at: &str, may_be_all: bool) -> Option<Vec<Window>> {
+fn windows(reader: &mut Reader<'_>, node: &Node, at: &str, may_be_all: bool) -> Option<Vec<Lookback>> {
     let names = reader.names(node, at)?;
     let mut out = Vec::new();
     for name in names {
-        let all = (may_be_all && name == "all").then(Window::all);
-        let Some(window) = all.or_else(|| Window::length(&name)) else {
+        let all = (may_be_all && name == "all").then(Lookback::all);
+        let Some(window) = all.or_else(|| Lookback::parse(&name)) else {
             let place = reader.place(at, node);
             let examples =
                 if may_be_all { "write `30d`, `12h`, `15min`, `90s`, `2w` or `all`" } else { "write `7d`, `12h` or `15min`" };
             reader.error(place, at, format!("`{}` is no stretch of time", shorten(&name))).help(examples);
             return None;
         };
+        super::split::note_minutes(reader, node, at, &name);
         out.push(window);
     }
     Some(out)
 }
 
-/// Adds a table's events to the timeline, and what is said of them.
-fn events(reader: &mut Reader<'_>, entry: &Entry, common: &Common, tables: &[Table], timeline: &mut Timeline) -> Option<()> {
+/// Reads a table of events and its features.
+fn events(reader: &mut Reader<'_>, entry: &Entry, common: &Common, tables: &[Table]) -> Option<EventSource> {
     let at = join(NAME, &entry.key);
     let (table, time) = timed(reader, entry.place, &at, &entry.key, tables)?;
     let fields = reader.fields(&entry.value, &at, &EVENTS)?;
@@ -185,10 +201,10 @@ fn events(reader: &mut Reader<'_>, entry: &Entry, common: &Common, tables: &[Tab
         Some(node) => Some(reader.sql(node, &fields.at("where"))?),
         None => None,
     };
-    let (mut events, mut asked) = (Events::new(timeline, &table.name, time), false);
+    let (mut features, mut asked) = (Vec::new(), false);
     for function in FUNCTIONS {
         let Some(node) = fields.get(function.name) else { continue };
-        said(reader, node, &fields, function, &windows, &mut events)?;
+        said(reader, node, &fields, function, &windows, &mut features)?;
         asked = true;
     }
     if !asked {
@@ -198,8 +214,7 @@ fn events(reader: &mut Reader<'_>, entry: &Entry, common: &Common, tables: &[Tab
             .help(format!("say one of {}", names.join(", ")));
         return None;
     }
-    events.add(&by, time, filter);
-    Some(())
+    Some(EventSource { table: TimedTable { name: table.name.clone(), time: time.to_owned(), by }, filter, features })
 }
 
 /// What a function says of a table's events.
@@ -208,21 +223,24 @@ fn said(
     node: &Node,
     fields: &Fields<'_>,
     function: &Function,
-    windows: &[Window],
-    events: &mut Events<'_>,
+    windows: &[Lookback],
+    features: &mut Vec<EventFeature>,
 ) -> Option<()> {
     let at = fields.at(function.name);
     match function.takes {
-        Takes::Events if reader.boolean(node, &at)? => windows.iter().for_each(|window| events.count(window)),
-        Takes::Since if reader.boolean(node, &at)? => events.since(),
+        Takes::Events if reader.boolean(node, &at)? => features.extend(windows.iter().cloned().map(EventFeature::Count)),
+        Takes::Since if reader.boolean(node, &at)? => features.push(EventFeature::Since),
         Takes::Events | Takes::Since => {}
-        Takes::Columns | Takes::Values => {
-            let distinct = if function.takes == Takes::Values { "DISTINCT " } else { "" };
+        Takes::Columns => {
             for column in reader.names(node, &at)? {
-                windows.iter().for_each(|window| events.of_column((function.name, function.sql, distinct), &column, window));
+                features.extend(windows.iter().map(|window| EventFeature::Aggregate {
+                    function: function.name.to_owned(),
+                    column: column.clone(),
+                    window: window.clone(),
+                }));
             }
         }
-        Takes::Latest => reader.names(node, &at)?.iter().for_each(|column| events.last(column)),
+        Takes::Latest => features.extend(reader.names(node, &at)?.into_iter().map(EventFeature::Last)),
         Takes::Lags => {
             if !matches!(node.value, Yaml::Map(_)) {
                 reader.expected(node, &at, "columns with how long before the row").help("write `lag: {units: [1d, 7d]}`");
@@ -230,7 +248,7 @@ fn said(
             }
             for column in reader.entries(node, &at)? {
                 let lags = self::windows(reader, &column.value, &join(&at, &column.key), false)?;
-                lags.iter().for_each(|by| events.lag(&column.key, by));
+                features.extend(lags.into_iter().map(|by| EventFeature::Lag { column: column.key.clone(), by }));
             }
         }
     }
@@ -246,7 +264,7 @@ pub fn schema() -> Value {
     });
     let argument = |function: &Function| match function.takes {
         Takes::Events | Takes::Since => json!({"type": "boolean"}),
-        Takes::Columns | Takes::Values | Takes::Latest => columns.clone(),
+        Takes::Columns | Takes::Latest => columns.clone(),
         Takes::Lags => json!({
             "type": "object",
             "description": "Columns, each with how long before the row",
@@ -267,6 +285,7 @@ pub fn schema() -> Value {
             ROWS: {"type": "string", "description": "The table whose rows get a history"},
             BY: columns,
             WINDOWS: windows,
+            ZONE: {"type": "string", "description": "The time zone of days and weeks, such as Europe/Berlin; UTC by default"},
         },
         "additionalProperties": {"type": "object", "additionalProperties": false, "properties": properties}
     })

@@ -129,7 +129,7 @@ fn stratified(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> 
         return None;
     }
     let Split::Random { test, validation, seed, folds, .. } = random(reader, fields)? else { return None };
-    Some(Split::Random { test, validation, seed, folds, strata: Some(Strata { column, cuts: Vec::new() }) })
+    Some(Split::Random { test, validation, seed, folds, strata: Some(Strata { column, cuts: Vec::new() }), groups: Vec::new() })
 }
 
 /// Where a segment of a split by time begins.
@@ -224,7 +224,15 @@ fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Tabl
     }
     reader.spans.insert(join("tables", VIEW.0), fields.place);
     tables.push(Table::view(VIEW.0, parts.join("\nUNION ALL BY NAME\n")));
-    Some(Split::Column { column: VIEW.1.to_owned(), train: None, validation: None, test: None, folds, joined: false })
+    Some(Split::Column {
+        column: VIEW.1.to_owned(),
+        train: None,
+        validation: None,
+        test: None,
+        folds,
+        joined: false,
+        groups: Vec::new(),
+    })
 }
 
 fn folds(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
@@ -293,7 +301,14 @@ fn random(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
             .help("write `test: 0.2` or `folds: 5`, or remove `split`: then every row trains");
         return None;
     }
-    Some(Split::Random { test, validation, seed: seed.and_then(|s| u64::try_from(s).ok()), folds, strata: None })
+    Some(Split::Random {
+        test,
+        validation,
+        seed: seed.and_then(|s| u64::try_from(s).ok()),
+        folds,
+        strata: None,
+        groups: Vec::new(),
+    })
 }
 
 fn fraction(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<f64> {
@@ -331,7 +346,15 @@ fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
         reader.error(fields.place, "split", message).help("train, validation and test need different values");
         return None;
     }
-    Some(Split::Column { column, train, validation, test, folds: folds_alone(reader, fields)?, joined: false })
+    Some(Split::Column {
+        column,
+        train,
+        validation,
+        test,
+        folds: folds_alone(reader, fields)?,
+        joined: false,
+        groups: Vec::new(),
+    })
 }
 
 /// Tells of what a random split puts on both sides: earlier and later rows, and an entity that has rows at several times.

@@ -1,0 +1,76 @@
+//! Calendar days in a time zone: windows that are an hour shorter or longer when they span a change of the clocks.
+
+use std::collections::BTreeSet;
+
+use arrow_schema::DataType;
+
+use super::{ColumnTypes, EventFeature, HistorySpec, NAME};
+use crate::features::zone::Zone;
+
+pub(super) const DAY_SECONDS: i64 = 86_400;
+/// The weeks from 1970 to 2100, in which clock changes are looked for.
+const WEEKS: i64 = 6_784;
+
+/// The UTC offsets of a time zone, sampled once a week.
+pub(super) struct WeeklyOffsets(Vec<i32>);
+
+impl WeeklyOffsets {
+    pub(super) fn of(zone: Zone) -> Self {
+        Self((0..WEEKS).map(|week| zone.ahead(week * 7 * DAY_SECONDS)).collect())
+    }
+
+    /// Returns each amount, in seconds and other than 0, by which the clocks can go forward within `days` days.
+    pub(super) fn possible_shifts(&self, days: u32) -> BTreeSet<i32> {
+        let weeks = days as usize / 7;
+        let mut shifts = BTreeSet::new();
+        for (week, offset) in self.0.iter().enumerate() {
+            // Either end of a window lies between two samples, so the neighbouring ones count too.
+            let earlier = &self.0[week.saturating_sub(weeks + 2)..=week.saturating_sub(weeks.saturating_sub(1))];
+            shifts.extend(earlier.iter().map(|before| offset - before).filter(|shift| *shift != 0));
+        }
+        // A few zones have skipped a whole day. A window cannot shrink to nothing.
+        shifts.retain(|shift| i64::from(*shift) < i64::from(days) * DAY_SECONDS);
+        shifts
+    }
+}
+
+/// Returns whether a lag is counted in days. It needs an exact match, so one hour of difference makes it null.
+pub(super) fn has_calendar_lag(spec: &HistorySpec) -> bool {
+    let mut features = spec.sources.iter().flat_map(|source| &source.features);
+    features.any(|feature| matches!(feature, EventFeature::Lag { by, .. } if by.calendar_days().is_some()))
+}
+
+/// Returns a warning if the section counts days in UTC although a time column is stored with another zone.
+pub(super) fn stored_zone_warning(spec: &HistorySpec, stored: ColumnTypes<'_>) -> Option<String> {
+    let mut lookbacks = spec.sources.iter().flat_map(|source| &source.features).filter_map(EventFeature::lookback);
+    let has_dates = spec.tables().any(|table| stored(&table.name, &table.time) == Some(DataType::Date32));
+    if spec.zone.is_some() || !(has_dates || lookbacks.any(|lookback| lookback.calendar_days().is_some())) {
+        return None;
+    }
+    spec.tables().find_map(|table| {
+        let DataType::Timestamp(_, Some(zone)) = stored(&table.name, &table.time)? else { return None };
+        let offsets = WeeklyOffsets::of(Zone::read(&zone)?).0;
+        // A constant offset moves midnight, which matters only where dates are compared with timestamps.
+        let matters = offsets.iter().any(|offset| *offset != offsets[0] || (has_dates && *offset != 0));
+        matters.then(|| {
+            format!(
+                "{NAME}: column `{}` of `{}` is stored in the time zone {zone}, but days are counted in UTC; add \
+                 `zone: {zone}` to `history` to follow its calendar and daylight saving time, or `zone: UTC` to keep this",
+                table.time, table.name
+            )
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shifts_are_those_of_the_zone() {
+        let shifts = |zone, days| Zone::read(zone).map(|zone| Vec::from_iter(WeeklyOffsets::of(zone).possible_shifts(days)));
+        assert_eq!(shifts("Europe/Berlin", 1), Some(vec![-3600, 3600]));
+        assert_eq!(shifts("Australia/Lord_Howe", 30), Some(vec![-3600, -1800, 1800, 3600]));
+        assert_eq!(shifts("Asia/Kolkata", 7), Some(Vec::new()));
+    }
+}

@@ -1,0 +1,150 @@
+//! The expressions that read times, keys and values of a history, which depend on the types of the columns.
+//!
+//! A column of unknown type is read as it is, so that the SQL planner reports it if it does not exist.
+
+use arrow_schema::DataType;
+
+use super::calendar::{DAY_SECONDS, has_calendar_lag};
+use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimedTable, quote_name, quote_string};
+use crate::JobError;
+
+/// Reads the columns of one table.
+pub(super) struct ColumnReader<'a> {
+    pub(super) table: &'a TimedTable,
+    pub(super) types: ColumnTypes<'a>,
+}
+
+impl ColumnReader<'_> {
+    fn type_of(&self, column: &str) -> Option<DataType> {
+        (self.types)(&self.table.name, column).filter(|data_type| !data_type.is_null())
+    }
+
+    /// Returns how error messages name a column, as a SQL string.
+    fn label(&self, column: &str) -> String {
+        quote_string(&format!("column `{column}` of `{}`", self.table.name))
+    }
+
+    pub(super) fn has_dates(&self) -> bool {
+        matches!(self.type_of(&self.table.time), Some(DataType::Date32))
+    }
+
+    /// Returns the time as a nanosecond timestamp. A date becomes its midnight in UTC.
+    pub(super) fn time(&self, of_events: bool) -> Result<String, JobError> {
+        let TimedTable { name, time, .. } = self.table;
+        let column = quote_name(time);
+        match self.type_of(time) {
+            Some(DataType::Date32 | DataType::Timestamp(..)) => {
+                Ok(format!("history_time({column}, {}, {of_events})", self.label(time)))
+            }
+            Some(other) if other.is_numeric() => {
+                let message = format!("`history` needs dates or timestamps, but column `{time}` of `{name}` holds numbers");
+                Err(JobError::at(format!("tables.{name}.time"), message).hint(format!(
+                    "convert it in a table with `sql`: to_date(CAST({column} AS VARCHAR), '%Y%m%d') for 20260110, or \
+                     to_timestamp_seconds({column}) for seconds since 1970"
+                )))
+            }
+            _ => Ok(format!("CAST({column} AS TIMESTAMP)")),
+        }
+    }
+
+    /// Returns a value, with NaN as null.
+    pub(super) fn value(&self, column: &str) -> String {
+        let value = quote_name(column);
+        match self.type_of(column) {
+            Some(data_type) if data_type.is_floating() => format!("CASE WHEN NOT isnan({value}) THEN {value} END"),
+            _ => value,
+        }
+    }
+
+    /// Returns a key of the events in the type of the rows' key, or null where that type has no such value.
+    ///
+    /// The rows' key is never converted: the common type of the two might round it.
+    pub(super) fn key(&self, column: &str, rows: &ColumnReader<'_>, rows_column: &str) -> Result<String, JobError> {
+        let (key, label) = (self.value(column), self.label(column));
+        let (Some(from), Some(to)) = (self.type_of(column), rows.type_of(rows_column)) else { return Ok(key) };
+        if from == to || (from.is_string() && to.is_string()) || (from.is_temporal() && to.is_temporal()) {
+            return Ok(key);
+        }
+        let is_comparable = from.is_string() || to.is_string() || (from.is_numeric() && to.is_numeric());
+        let Some(target) = sql_type(&from).and(sql_type(&to)).filter(|_| is_comparable) else {
+            let message = format!(
+                "key `{column}` of `{}` is {from}, which cannot be matched with key `{rows_column}` of `{}`, which is {to}",
+                self.table.name, rows.table.name
+            );
+            return Err(JobError::at(format!("{NAME}.by"), message).hint("CAST one of them in a table with `sql`"));
+        };
+        if to.is_floating() && !from.is_floating() {
+            return Ok(format!("history_key(TRY_CAST({key} AS {target}), {label})"));
+        }
+        if !from.is_numeric() || from.is_integer() {
+            return Ok(format!("TRY_CAST({key} AS {target})"));
+        }
+        // A cast would round a fraction to another entity's key.
+        let key = if from.is_floating() && !to.is_floating() { format!("history_key({key}, {label})") } else { key };
+        Ok(if to.is_string() {
+            let integer = format!("TRY_CAST({key} AS BIGINT)");
+            format!("CASE WHEN {integer} = {key} THEN CAST({integer} AS VARCHAR) ELSE CAST({key} AS VARCHAR) END")
+        } else {
+            format!("CASE WHEN TRY_CAST({key} AS {target}) = {key} THEN TRY_CAST({key} AS {target}) END")
+        })
+    }
+}
+
+/// Returns the SQL name of a type to and from which keys are converted.
+fn sql_type(data_type: &DataType) -> Option<String> {
+    let name = match data_type {
+        DataType::Int8 => "TINYINT",
+        DataType::Int16 => "SMALLINT",
+        DataType::Int32 => "INT",
+        DataType::Int64 => "BIGINT",
+        DataType::UInt8 => "TINYINT UNSIGNED",
+        DataType::UInt16 => "SMALLINT UNSIGNED",
+        DataType::UInt32 => "INT UNSIGNED",
+        DataType::UInt64 => "BIGINT UNSIGNED",
+        DataType::Float32 => "REAL",
+        DataType::Float64 => "DOUBLE",
+        DataType::Date32 => "DATE",
+        DataType::Boolean => "BOOLEAN",
+        DataType::Decimal128(precision, scale) => return Some(format!("DECIMAL({precision}, {scale})")),
+        other if other.is_string() => "VARCHAR",
+        _ => return None,
+    };
+    Some(name.to_owned())
+}
+
+/// Returns warnings about combinations of types that work, but often by mistake.
+pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<String> {
+    let (rows, mut warnings) = (ColumnReader { table: &spec.rows, types }, Vec::new());
+    for source in &spec.sources {
+        let (events, name) = (ColumnReader { table: &source.table, types }, &source.table.name);
+        for (column, rows_column) in source.table.by.iter().zip(&spec.rows.by) {
+            if let (Some(from), Some(to)) = (events.type_of(column), rows.type_of(rows_column))
+                && from.is_string() != to.is_string()
+            {
+                warnings.push(format!(
+                    "{NAME}.{name}: key `{column}` is {from}, but key `{rows_column}` of `{}` is {to}; the events' keys are \
+                     converted, and those that are spelled differently match no row; CAST one of them in a table with `sql`",
+                    spec.rows.name
+                ));
+            }
+        }
+        let mut lookbacks = source.features.iter().filter_map(EventFeature::lookback);
+        let partial = lookbacks.find(|one| one.length.as_ref().is_some_and(|(_, seconds)| seconds % DAY_SECONDS as u64 != 0));
+        if let Some(partial) = partial.filter(|_| events.has_dates()) {
+            warnings.push(format!(
+                "{NAME}.{name}: column `{}` holds dates, so events count in whole days only, and `{}` is not a whole number \
+                 of days; write the duration in days",
+                source.table.time, partial.name
+            ));
+        }
+    }
+    let has_instants =
+        spec.tables().any(|table| matches!(types(&table.name, &table.time), Some(DataType::Timestamp(_, Some(_)))));
+    if spec.zone.is_none() && has_instants && has_calendar_lag(spec) {
+        warnings.push(format!(
+            "{NAME}: a day of `lag` is 24 hours, so it misses local times across a change to or from daylight saving time; \
+             add the time zone to `history`, such as `zone: Europe/Berlin`, or `zone: UTC` to keep this"
+        ));
+    }
+    warnings
+}

@@ -1,0 +1,179 @@
+//! Point-in-time features: the `history` section of a job, and the SQL view that computes it.
+//!
+//! The right SQL depends on the column types, which are unknown when the job file is read. The view is therefore stored as
+//! generic SQL behind a comment that holds the [`HistorySpec`], and the planner generates it again for the actual types.
+//! The comment travels wherever a view does. A view without it, such as that of an older model, is planned as it is.
+
+mod calendar;
+mod columns;
+mod timeline;
+
+use arrow_schema::DataType;
+use serde::{Deserialize, Serialize};
+
+use crate::file::length::Length;
+use crate::{JobError, Table};
+
+/// The name of the section and of its view.
+pub const NAME: &str = "history";
+
+/// Begins the first line of the view's SQL. The specification follows as JSON.
+const SPEC_COMMENT: &str = "-- sheaf history: ";
+
+/// The contents of a `history` section.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistorySpec {
+    /// The table whose rows get the features.
+    pub(crate) rows: TimedTable,
+    /// The time zone in which days begin; UTC if absent.
+    pub(crate) zone: Option<String>,
+    pub(crate) sources: Vec<EventSource>,
+}
+
+/// A table with its time column and its entity keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TimedTable {
+    pub(crate) name: String,
+    pub(crate) time: String,
+    pub(crate) by: Vec<String>,
+}
+
+/// A table of events, and the features that are computed from it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EventSource {
+    pub(crate) table: TimedTable,
+    /// A SQL predicate that selects the events.
+    pub(crate) filter: Option<String>,
+    pub(crate) features: Vec<EventFeature>,
+}
+
+/// One column of the view.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum EventFeature {
+    /// The number of events in a window.
+    Count(Lookback),
+    /// An aggregate of a column over a window. `function` is its name in job files.
+    Aggregate { function: String, column: String, window: Lookback },
+    /// The latest value of a column that is not null.
+    Last(String),
+    /// The days since the latest event.
+    Since,
+    /// The value of a column at an exact distance before the row.
+    Lag { column: String, by: Lookback },
+}
+
+/// A duration before a row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lookback {
+    /// The spelling in the job file, which ends the names of the columns.
+    name: String,
+    /// The duration as a SQL interval and in seconds; absent for `all`.
+    length: Option<(String, u64)>,
+}
+
+impl Lookback {
+    /// Returns the window over all earlier events.
+    pub(crate) fn all() -> Self {
+        Self { name: "all".into(), length: None }
+    }
+
+    /// Parses a duration such as `30d` or `12h`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        Length::read(text).map(|length| Self { name: text.to_owned(), length: Some((length.sql, length.seconds)) })
+    }
+
+    /// Returns the number of calendar days, if the duration was written in days or weeks.
+    fn calendar_days(&self) -> Option<u32> {
+        self.length.as_ref()?.0.strip_suffix(" days")?.parse().ok()
+    }
+}
+
+impl EventFeature {
+    fn column_name(&self, table: &str) -> String {
+        match self {
+            Self::Count(window) => format!("{table}_count_{}", window.name),
+            Self::Aggregate { function, column, window } => format!("{table}_{function}_{column}_{}", window.name),
+            Self::Last(column) => format!("{table}_last_{column}"),
+            Self::Since => format!("{table}_days_since"),
+            Self::Lag { column, by } => format!("{table}_lag_{column}_{}", by.name),
+        }
+    }
+
+    fn lookback(&self) -> Option<&Lookback> {
+        match self {
+            Self::Count(window) | Self::Aggregate { window, .. } | Self::Lag { by: window, .. } => Some(window),
+            Self::Last(_) | Self::Since => None,
+        }
+    }
+}
+
+/// Returns the type of a column, given the names of its table and itself; `None` if it is unknown.
+pub type ColumnTypes<'a> = &'a dyn Fn(&str, &str) -> Option<DataType>;
+
+/// The view's SQL for known column types.
+pub struct TypedHistory {
+    /// The query.
+    pub sql: String,
+    /// Warnings, each beginning with its place in the job file.
+    pub warnings: Vec<String>,
+}
+
+impl HistorySpec {
+    /// Returns the view that a job stores.
+    pub(crate) fn to_view(&self) -> Result<Table, JobError> {
+        let spec = serde_json::to_string(self).map_err(|e| JobError::at(NAME, e.to_string()))?;
+        let generic = self.to_sql(&|_, _| None)?.sql;
+        let names = self.sources.iter().flat_map(|source| source.features.iter().map(|f| f.column_name(&source.table.name)));
+        Ok(Table { made: names.collect(), ..Table::view(NAME, format!("{SPEC_COMMENT}{spec}\n{generic}")) })
+    }
+
+    /// Returns the specification in a view's SQL, or `None` for any other view.
+    ///
+    /// # Errors
+    /// The specification was written by a newer version, or was edited.
+    pub fn from_view(sql: &str) -> Result<Option<Self>, JobError> {
+        let Some((spec, _)) = split_comment(sql) else { return Ok(None) };
+        serde_json::from_str(spec).map(Some).map_err(|e| {
+            JobError::at(NAME, format!("cannot read the stored `history` section: {e}"))
+                .hint("use the version of Sheaf that stored it, or a newer one")
+        })
+    }
+
+    /// Generates the view's SQL for the given column types.
+    ///
+    /// # Errors
+    /// A time column holds numbers, or the keys of rows and events cannot be compared.
+    pub fn to_sql(&self, types: ColumnTypes<'_>) -> Result<TypedHistory, JobError> {
+        let sql = timeline::generate_sql(self, types)?;
+        Ok(TypedHistory { sql, warnings: columns::type_warnings(self, types) })
+    }
+
+    /// Returns the warnings about time columns whose files name a time zone, unless the section sets one.
+    ///
+    /// `stored` returns the types in the files; SQL sees every timestamp in UTC.
+    pub fn zone_warnings(&self, stored: ColumnTypes<'_>) -> Vec<String> {
+        calendar::stored_zone_warning(self, stored).into_iter().collect()
+    }
+
+    fn tables(&self) -> impl Iterator<Item = &TimedTable> {
+        std::iter::once(&self.rows).chain(self.sources.iter().map(|source| &source.table))
+    }
+}
+
+/// Returns a view's SQL without the comment that holds the specification.
+pub fn without_spec(sql: &str) -> &str {
+    split_comment(sql).map_or(sql, |(_, generic)| generic)
+}
+
+fn split_comment(sql: &str) -> Option<(&str, &str)> {
+    sql.strip_prefix(SPEC_COMMENT)?.split_once('\n')
+}
+
+fn quote_name(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+fn quote_string(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}

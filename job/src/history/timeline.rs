@@ -1,0 +1,190 @@
+//! The SQL of a history: rows and events in one timeline per entity, and window functions over it.
+//!
+//! An event is placed one nanosecond after its time, so that no row sees itself or a simultaneous event. Events that have
+//! only a date are ordered by a second column, the calendar day, so that no row sees the events of its own day either.
+
+use super::calendar::WeeklyOffsets;
+use super::columns::ColumnReader;
+use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, Lookback, NAME, quote_name, quote_string};
+use crate::JobError;
+use crate::features::zone::Zone;
+
+/// Helper columns of the timeline.
+const TIME: &str = "__history_time";
+const DAY: &str = "__history_day";
+const IS_ROW: &str = "__history_is_row";
+const ARGUMENT: &str = "__history_";
+
+/// Generates the view's SQL.
+pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result<String, JobError> {
+    let zone_name = spec.zone.as_deref().unwrap_or("UTC");
+    let zone = Zone::read(zone_name).ok_or_else(|| JobError::at(NAME, format!("unknown time zone `{zone_name}`")))?;
+    let mut timeline = Timeline {
+        rows: ColumnReader { table: &spec.rows, types },
+        zone: quote_string(zone_name),
+        offsets: (zone_name != "UTC").then(|| WeeklyOffsets::of(zone)),
+        arguments: Vec::new(),
+        features: Vec::new(),
+        branches: String::new(),
+        uses_days: false,
+    };
+    let time = timeline.rows.time(false)?;
+    for source in &spec.sources {
+        timeline.add_source(source)?;
+    }
+    let Timeline { rows, zone, offsets, arguments, features, branches, uses_days } = timeline;
+    let (instant, day) = match rows.has_dates() {
+        true if offsets.is_some() => (format!("history_midnight({time}, {zone})"), time),
+        true => (time.clone(), time),
+        false => (time.clone(), format!("history_day({time}, {zone})")),
+    };
+    let (mut helpers, mut axes) = (vec![TIME.to_owned()], format!("{instant} AS {TIME}"));
+    if uses_days {
+        helpers.push(DAY.to_owned());
+        axes.push_str(&format!(", {day} AS {DAY}"));
+    }
+    helpers.extend(arguments);
+    Ok(format!(
+        "SELECT * EXCLUDE ({IS_ROW}) FROM (
+  SELECT * EXCLUDE ({}),
+    {}
+  FROM (
+    SELECT *, {axes}, true AS {IS_ROW} FROM {}{branches}
+  )
+) WHERE {IS_ROW}",
+        helpers.join(", "),
+        features.join(",\n    "),
+        quote_name(&spec.rows.name),
+    ))
+}
+
+/// The parts of the query so far.
+struct Timeline<'a> {
+    rows: ColumnReader<'a>,
+    /// The name of the time zone, as a SQL string.
+    zone: String,
+    /// Its offsets; absent for UTC.
+    offsets: Option<WeeklyOffsets>,
+    /// The helper columns that window functions read.
+    arguments: Vec<String>,
+    /// The select list of the features.
+    features: Vec<String>,
+    /// A branch of the union for each table of events.
+    branches: String,
+    /// Whether a window is ordered by [`DAY`].
+    uses_days: bool,
+}
+
+impl Timeline<'_> {
+    /// Adds a table's events and their features. Events without a key or a time are left out.
+    fn add_source(&mut self, source: &EventSource) -> Result<(), JobError> {
+        let events = ColumnReader { table: &source.table, types: self.rows.types };
+        // If the rows are dates in UTC as well, the two axes are the same, and one sort serves both.
+        let by_day = events.has_dates() && (self.offsets.is_some() || !self.rows.has_dates());
+        self.uses_days |= by_day;
+        let (axis, time) = (if by_day { DAY } else { TIME }, events.time(true)?);
+
+        let (mut columns, mut predicates) = (Vec::new(), Vec::new());
+        for (column, rows_column) in source.table.by.iter().zip(&self.rows.table.by) {
+            let key = events.key(column, &self.rows, rows_column)?;
+            columns.push(format!("{key} AS {}", quote_name(rows_column)));
+            predicates.push(format!("{key} IS NOT NULL"));
+        }
+        columns.push(format!("{time} + INTERVAL '1 nanosecond' AS {axis}"));
+        columns.push(format!("false AS {IS_ROW}"));
+        predicates.push(format!("{} IS NOT NULL", quote_name(&source.table.time)));
+        predicates.extend(source.filter.as_ref().map(|filter| format!("({filter})")));
+
+        // Features with the same argument share a helper column.
+        let (first, mut expressions) = (self.arguments.len(), Vec::new());
+        for feature in &source.features {
+            let expression = argument_of(feature, &events, &time);
+            let at = expressions.iter().position(|known| *known == expression).unwrap_or(expressions.len());
+            let argument = format!("{ARGUMENT}{}", first + at);
+            if at == expressions.len() {
+                columns.push(format!("{expression} AS {argument}"));
+                self.arguments.push(argument.clone());
+                expressions.push(expression);
+            }
+            let value = self.feature(feature, &argument, axis);
+            self.features.push(format!("{value} AS {}", quote_name(&feature.column_name(&source.table.name))));
+        }
+        let (columns, table, predicates) = (columns.join(", "), quote_name(&source.table.name), predicates.join(" AND "));
+        self.branches.push_str(&format!("\n    UNION ALL BY NAME\n    SELECT {columns} FROM {table} WHERE {predicates}"));
+        Ok(())
+    }
+
+    /// Returns the expression of a feature over its helper column.
+    fn feature(&self, feature: &EventFeature, argument: &str, axis: &str) -> String {
+        match feature {
+            EventFeature::Count(window) => self.aggregate("count", argument, window, axis),
+            EventFeature::Aggregate { function, window, .. } => match function.as_str() {
+                "distinct" => self.aggregate("count", &format!("DISTINCT {argument}"), window, axis),
+                "mean" => self.aggregate("avg", argument, window, axis),
+                other => self.aggregate(other, argument, window, axis),
+            },
+            // The CASE goes around the field access: DataFusion reads the field of a null struct as if it were not null.
+            EventFeature::Last(_) => {
+                null_without_time(&format!("({})['value']", self.over("max", argument, axis, "UNBOUNDED", "CURRENT ROW")))
+            }
+            EventFeature::Since => {
+                format!("(CAST({axis} AS BIGINT) - {}) / 86400e9", self.aggregate("max", argument, &Lookback::all(), axis))
+            }
+            EventFeature::Lag { by, .. } => self.for_each_length(by, axis, |interval| {
+                let at = format!("INTERVAL '{interval} -1 nanoseconds'");
+                self.over("max", argument, axis, &at, &format!("{at} PRECEDING"))
+            }),
+        }
+    }
+
+    fn aggregate(&self, function: &str, argument: &str, window: &Lookback, axis: &str) -> String {
+        if window.length.is_none() {
+            return null_without_time(&self.over(function, argument, axis, "UNBOUNDED", "CURRENT ROW"));
+        }
+        let value = self.for_each_length(window, axis, |interval| {
+            self.over(function, argument, axis, &format!("INTERVAL '{interval}'"), "CURRENT ROW")
+        });
+        // The bounded frame of a row without a time holds no event, so only a count has to be made null.
+        if function == "count" { null_without_time(&value) } else { value }
+    }
+
+    /// Returns `windowed` for the duration of a lookback.
+    ///
+    /// A frame has a fixed length, but calendar days do not. So there is a frame for each length that they can have in the
+    /// time zone, and every row picks its own. Ordering by local time instead would show later events to a row in the hour
+    /// that is repeated in autumn.
+    fn for_each_length(&self, lookback: &Lookback, axis: &str, windowed: impl Fn(&str) -> String) -> String {
+        let interval = lookback.length.as_ref().map_or("", |(interval, _)| interval.as_str());
+        let calendar = self.offsets.as_ref().filter(|_| axis == TIME).zip(lookback.calendar_days());
+        let Some((offsets, days)) = calendar else { return windowed(interval) };
+        let case = |shift: i32| format!(" WHEN {shift} THEN {}", windowed(&format!("{interval} {} seconds", -shift)));
+        let cases: String = offsets.possible_shifts(days).into_iter().map(case).collect();
+        if cases.is_empty() {
+            return windowed(interval);
+        }
+        format!("CASE history_shift({TIME}, {}, {days}){cases} ELSE {} END", self.zone, windowed(interval))
+    }
+
+    fn over(&self, function: &str, argument: &str, axis: &str, from: &str, to: &str) -> String {
+        let keys = self.rows.table.by.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(", ");
+        format!("{function}({argument}) OVER (PARTITION BY {keys} ORDER BY {axis} RANGE BETWEEN {from} PRECEDING AND {to})")
+    }
+}
+
+/// Returns what a feature reads of each event.
+fn argument_of(feature: &EventFeature, events: &ColumnReader<'_>, time: &str) -> String {
+    match feature {
+        EventFeature::Count(_) => "true".to_owned(),
+        EventFeature::Aggregate { column, .. } | EventFeature::Lag { column, .. } => events.value(column),
+        // The maximum of these structs is the latest value, and the largest of simultaneous ones.
+        EventFeature::Last(column) => {
+            let value = events.value(column);
+            format!("CASE WHEN {value} IS NOT NULL THEN named_struct('at', {time}, 'value', {value}) END")
+        }
+        EventFeature::Since => format!("CAST({time} AS BIGINT)"),
+    }
+}
+
+fn null_without_time(value: &str) -> String {
+    format!("CASE WHEN {TIME} IS NOT NULL THEN {value} END")
+}
