@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -11,73 +11,11 @@ import pyarrow as pa
 
 from ._cluster import store
 from ._frames import is_place, to_table
+from ._import import import_model
 from ._model import Model
 from ._program import call, call_json
 
-
-def import_model(
-    model: Any,
-    name: str | None = None,
-    *,
-    target: str | None = None,
-    classes: Iterable[Any] = (),
-    columns: Iterable[str] = (),
-    categories: Mapping[str, Iterable[Any]] | None = None,
-) -> Model:
-    """Takes a model into the registry that XGBoost, LightGBM or scikit-learn trained: the model itself, or its file.
-
-    `target` is the column that it predicts, `classes` its classes in the order of their numbers. `columns` names what
-    it was trained on, in their order, where the model does not know; `categories` the categories of columns that it
-    knows by codes. A model of scikit-learn goes by ONNX, which needs `skl2onnx`.
-    """
-    options = [("--name", name), ("--target", target)]
-    with tempfile.TemporaryDirectory(prefix="sheaf-import-") as folder:
-        file = Path(model) if is_place(model) else _written(model, Path(folder))
-        known = [_text(one) for one in classes] or [_text(one) for one in getattr(model, "classes_", [])]
-        named = list(columns) or _names(model, file)
-        options += [("--classes", ",".join(known) or None), ("--columns", ",".join(named) or None)]
-        options += [("--categories", f"{key}={','.join(map(_text, of))}") for key, of in (categories or {}).items()]
-        arguments = [f"{option}={value}" for option, value in options if value is not None]
-        place = store()
-        taken = call_json(["models", "import", str(file), *arguments, "--store", place])
-    return Model(f"{taken['name']}@{taken['version']}", place)
-
-
-def _text(value: Any) -> str:
-    """A class or category as the program writes it."""
-    if isinstance(value, str):
-        return value
-    plain = value.item() if hasattr(value, "item") else value
-    if isinstance(plain, bool):
-        return str(plain).lower()
-    return str(int(plain)) if isinstance(plain, float) and plain.is_integer() else str(plain)
-
-
-def _written(model: Any, folder: Path) -> Path:
-    """The file that the model's own library writes."""
-    booster = getattr(model, "booster_", model)
-    library = type(booster).__module__.partition(".")[0]
-    file = folder / f"model.{'txt' if library == 'lightgbm' else 'json'}"
-    if library in ("lightgbm", "xgboost"):
-        booster.save_model(str(file))
-        return file
-    if not hasattr(model, "get_params"):
-        raise TypeError(f"{type(model).__name__} is no model of XGBoost, LightGBM or scikit-learn, and no file")
-    try:
-        import skl2onnx
-    except ImportError:
-        raise TypeError("models of scikit-learn are imported as ONNX: pip install skl2onnx") from None
-    import numpy as np
-
-    file = folder / "model.onnx"
-    rows = np.zeros((1, model.n_features_in_), dtype=np.float32)
-    file.write_bytes(skl2onnx.to_onnx(model, rows).SerializeToString())
-    return file
-
-
-def _names(model: Any, file: Path) -> list[str]:
-    """Names of the columns, where the file of a model does not have them."""
-    return [str(name) for name in getattr(model, "feature_names_in_", [])] if file.suffix == ".onnx" else []
+__all__ = ["Comparison", "compare", "import_model"]
 
 
 class Comparison:

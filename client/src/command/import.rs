@@ -41,28 +41,29 @@ pub async fn import(args: ImportArgs) -> Result<Exit, Failure> {
         let name = args.name.clone().unwrap_or_else(|| record.job.name.clone());
         return taken(&args, &registry.publish(&name, record).await?);
     }
-    let list = |text: &str| text.split(',').map(|part| part.trim().to_owned()).collect();
-    let said = Said {
-        columns: args.columns.clone(),
-        target: args.target.clone(),
-        classes: args.classes.clone(),
-        categories: args.categories.iter().map(|(column, names)| (column.clone(), list(names))).collect(),
-    };
+    let said = read_options(&args)?;
     let refused = |error: ImportError| Failure::usage(format!("{shown}: {}\n  hint: {}", error.message, error.hint));
     let imported = foreign::import(&bytes, &name, &said).map_err(refused)?;
     let file = args.file.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
-    let origin = Origin { library: imported.library.clone(), file, sha256: hash_bytes(&bytes), columns: Vec::new() };
+    let origin = Origin { library: imported.library.clone(), file, sha256: hash_bytes(&bytes), columns: imported.inputs.clone() };
     let document = documents.put(&imported.artifact).await?;
     let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
     let record = registry.publish(&name, imported.record(origin, document, now)?).await?;
     let pipeline = &imported.artifact.pipeline;
     let version = record.version.unwrap_or_default();
     match args.output {
-        Format::Json => print_json(&json!({
-            "name": name, "version": version, "sha256": record.sha256, "library": imported.library,
-            "task": imported.artifact.model.task(), "columns": pipeline.inputs, "classes": pipeline.schema.classes,
-            "target": pipeline.target.as_ref().map(|target| &target.column), "notes": imported.notes,
-        })),
+        Format::Json => {
+            let mut output = json!({
+                "name": name, "version": version, "sha256": record.sha256, "library": imported.library,
+                "task": imported.artifact.model.task(), "columns": pipeline.inputs, "classes": pipeline.schema.classes,
+                "target": pipeline.target.as_ref().map(|target| &target.column), "notes": imported.notes,
+                "matrix_columns": imported.inputs,
+            });
+            if args.probe_values {
+                output["probe_values"] = json!(imported.probe_values);
+            }
+            print_json(&output)
+        }
         Format::Table => {
             let task = imported.artifact.model.task().name();
             let columns = pipeline.inputs.len();
@@ -73,6 +74,27 @@ pub async fn import(args: ImportArgs) -> Result<Exit, Failure> {
             ))
         }
     }
+}
+
+/// Combines the metadata file with the command-line options, which take precedence.
+fn read_options(args: &ImportArgs) -> Result<Said, Failure> {
+    let mut said = Said::default();
+    if let Some(file) = &args.metadata {
+        let shown = file.display();
+        let bytes = std::fs::read(file).map_err(|e| Failure::usage(format!("{shown}: {e}")))?;
+        said = Said::from_json(&bytes).map_err(|e| Failure::usage(format!("{shown}: {}\n  hint: {}", e.message, e.hint)))?;
+    }
+    if !args.columns.is_empty() {
+        said.columns.clone_from(&args.columns);
+    }
+    if !args.classes.is_empty() {
+        said.classes.clone_from(&args.classes);
+    }
+    for (column, names) in &args.categories {
+        said.category_types.remove(column);
+        said.categories.insert(column.clone(), names.split(',').map(|name| name.trim().to_owned()).collect());
+    }
+    Ok(Said { target: args.target.clone(), missing: args.missing, ..said })
 }
 
 /// What is said of a model that another registry had.

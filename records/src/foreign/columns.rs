@@ -1,4 +1,4 @@
-//! Where the features of a model come from: columns of its rows, and what is done to them.
+//! The features of an imported model: the input column of each, and the preprocessing steps that are applied to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,143 +6,229 @@ use sheaf_job::features::op::{Affine, Fill, Product, Slots, SqlColumn, Table, Un
 use sheaf_job::features::{Op, Type};
 
 use super::ImportError;
+use super::scaling::AffineScaling;
 
-/// A feature: a column, and what becomes of it.
+/// A feature: an input column and its preprocessing.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Column {
-    /// Name in the rows.
+    /// The name of the input column.
     pub input: String,
-    /// What it is read as.
+    /// The type that it is read as.
     pub data_type: Type,
-    /// In order.
+    /// The preprocessing steps, in order.
     pub changes: Vec<Change>,
+    /// What is appended to the input's name if several features come from that input, such as `=Bath`.
+    pub suffix: Option<String>,
+    /// Whether the file names the column's categories, so that the library takes it as a pandas categorical.
+    pub is_pandas_category: bool,
 }
 
-/// What is done to a column.
+/// A preprocessing step.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
-    /// Missing values become this one, given as its canonical text.
+    /// Replaces missing values by this one, given as its canonical text.
     Fill(String),
-    /// 0 is a missing value, and what is nearer to it than LightGBM tells apart.
+    /// Treats 0 as missing, and the values that LightGBM does not distinguish from 0.
     ZeroIsMissing,
-    /// `(x − shift) · scale`.
-    Affine(f64, f64),
-    /// Categories become slots, in this order.
+    /// Treats the values in this closed interval as missing.
+    MissingBetween(f64, f64),
+    /// Gives 1 for a missing value, else 0.
+    MissingIndicator,
+    /// Shifts and scales.
+    Scale(AffineScaling),
+    /// Turns categories into slots, in this order.
     Slots(Vec<String>),
-    /// Categories become numbers.
+    /// Turns categories into numbers.
     Table {
-        /// Each with its number.
+        /// Each category with its number.
         numbers: Vec<(String, f64)>,
-        /// Of any other category; without one it is refused.
+        /// The number of any other category; without one it becomes a missing value.
         unseen: Option<f64>,
-        /// Of a missing value; without one it stays missing.
+        /// The number of a missing value; without one it stays missing.
         missing: Option<f64>,
+        /// Whether any other category is an error.
+        strict: bool,
     },
 }
 
 impl Column {
-    /// A column as it is.
+    /// Creates a feature without preprocessing.
     pub fn plain(input: impl Into<String>, data_type: Type) -> Self {
-        Self { input: input.into(), data_type, changes: Vec::new() }
+        Self { input: input.into(), data_type, changes: Vec::new(), suffix: None, is_pandas_category: false }
     }
 
-    /// The same with one more change.
+    /// Appends a step.
     #[must_use]
-    pub fn then(mut self, change: Change) -> Self {
+    pub fn then(mut self, mut change: Change) -> Self {
+        // An imputer in front of an encoder becomes part of the encoder, which then reads the input without a copy.
+        if let (Some(Change::Fill(value)), Change::Table { numbers, unseen, missing, .. }) = (self.changes.last(), &mut change) {
+            *missing = numbers.iter().find(|(name, _)| name == value).map(|(_, number)| *number).or(*unseen);
+            self.changes.pop();
+        }
         self.changes.push(change);
         self
     }
 
-    /// What the feature is called where several come from one column.
-    fn called(&self) -> String {
-        match self.changes.as_slice() {
-            [] => self.input.clone(),
-            [Change::Table { numbers, .. }, ..] if numbers.len() == 1 => format!("{}={}", self.input, numbers[0].0),
+    /// Returns whether trees split this feature by sets of categories.
+    pub fn is_categorical(&self) -> bool {
+        matches!(self.changes.last(), Some(Change::Slots(_)))
+    }
+
+    /// Returns the approximate size of a copy in bytes.
+    pub fn estimate_bytes(&self) -> usize {
+        let text_bytes = |text: &String| size_of::<(String, f64)>() + text.len();
+        let heap_bytes = |change: &Change| match change {
+            Change::Fill(value) => value.len(),
+            Change::Slots(names) => names.iter().map(text_bytes).sum(),
+            Change::Table { numbers, .. } => numbers.iter().map(|(name, _)| text_bytes(name)).sum(),
+            _ => 0,
+        };
+        let changes: usize = self.changes.iter().map(|change| size_of::<Change>() + heap_bytes(change)).sum();
+        size_of::<Self>() + self.input.len() + changes
+    }
+
+    /// Returns the name of the feature if several come from one input.
+    fn derived_name(&self) -> String {
+        match (&self.suffix, self.changes.as_slice()) {
+            (Some(suffix), _) => format!("{}{suffix}", self.input),
+            (None, []) => self.input.clone(),
+            (None, [Change::Table { numbers, .. }, ..]) if numbers.len() == 1 => format!("{}={}", self.input, numbers[0].0),
             _ => format!("{}_changed", self.input),
         }
     }
+
+    /// Checks that each step gets values that it can take, and that its parameters can be stored.
+    ///
+    /// # Errors
+    /// Text is used as a number, a step follows slots, or a parameter is not finite.
+    pub fn validate(&self) -> Result<(), ImportError> {
+        let mut is_text = self.data_type == Type::Text;
+        let text_as_number = || {
+            let message = format!("the model uses the text column `{}` as a number", self.input);
+            ImportError::new(message, "encode the column in the pipeline, or convert it to numbers before training")
+        };
+        for (at, change) in self.changes.iter().enumerate() {
+            let is_valid = match change {
+                Change::ZeroIsMissing | Change::MissingBetween(..) | Change::Scale(_) if is_text => return Err(text_as_number()),
+                Change::Fill(value) => is_text || self.data_type.holds(value) || Type::Float64.holds(value),
+                Change::Scale(scaling) => scaling.shift.is_finite() && scaling.multiplier().is_finite(),
+                Change::Slots(_) => at + 1 == self.changes.len(),
+                Change::Table { numbers, unseen, missing, .. } => {
+                    numbers.iter().map(|(_, number)| number).chain(unseen).chain(missing).all(|number| number.is_finite())
+                }
+                Change::ZeroIsMissing | Change::MissingBetween(..) | Change::MissingIndicator => true,
+            };
+            if !is_valid {
+                return Err(ImportError::damaged(format!("preprocessing step {} of column `{}` is invalid", at + 1, self.input)));
+            }
+            is_text &= matches!(change, Change::Fill(_));
+        }
+        if is_text { Err(text_as_number()) } else { Ok(()) }
+    }
 }
 
-/// Features as a pipeline has them.
+/// Features in the form of a pipeline.
 pub struct Lowered {
-    /// Columns of the rows with what they are read as.
+    /// The input columns with their types, sorted by name.
     pub inputs: Vec<(String, Type)>,
-    /// What is done to them.
+    /// The row operations.
     pub ops: Vec<Op>,
-    /// Names of the features.
+    /// The names of the features.
     pub names: Vec<String>,
 }
 
-/// Columns as a pipeline has them. Where several features come from one column, all that are changed have names of their own.
+/// Turns features into row operations. A feature keeps the name of its input unless it shares that input with others.
 ///
 /// # Errors
-/// A text would have to be a feature as it is.
+/// Two features read one input as incompatible types.
 pub fn lower(columns: &[Column]) -> Result<Lowered, ImportError> {
-    let mut uses: BTreeMap<&str, usize> = BTreeMap::new();
-    columns.iter().for_each(|column| *uses.entry(&column.input).or_default() += 1);
-    let inputs: BTreeMap<&str, Type> = columns.iter().map(|column| (column.input.as_str(), column.data_type)).collect();
-    let mut out = Lowered { inputs: Vec::new(), ops: Vec::new(), names: Vec::new() };
-    let mut taken: BTreeSet<String> = inputs.keys().map(|name| (*name).to_owned()).collect();
+    let mut inputs: BTreeMap<&str, (Type, usize)> = BTreeMap::new();
     for column in columns {
-        let is_alone = uses[column.input.as_str()] == 1 || column.changes.is_empty();
-        let name = if is_alone { column.input.clone() } else { free(&column.called(), &mut taken) };
-        let mut changes = column.changes.as_slice();
-        if !is_alone && !matches!(changes, [Change::Table { .. }, ..]) {
-            out.ops.push(Op::Product(Product { output: name.clone(), factors: vec![(column.input.clone(), 1)] }));
-        } else if let [first @ Change::Table { .. }, rest @ ..] = changes {
-            out.ops.push(operation(first, &column.input, &name, column.data_type));
-            changes = rest;
+        let (data_type, uses) = inputs.entry(&column.input).or_insert((column.data_type, 0));
+        *uses += 1;
+        if *data_type != column.data_type {
+            if !(data_type.is_number() && column.data_type.is_number()) {
+                let (name, first, second) = (&column.input, data_type.name(), column.data_type.name());
+                let message = format!("the model reads column `{name}` both as {first} and as {second}");
+                return Err(ImportError::new(message, "give each use its own copy of the column, and train again"));
+            }
+            *data_type = Type::Float64;
         }
-        out.ops.extend(changes.iter().map(|change| operation(change, &name, &name, column.data_type)));
-        let is_text = column.data_type == Type::Text && !column.changes.iter().any(Change::encodes);
-        if is_text || out.names.contains(&name) {
-            let hint = "import models whose features are numbers or encoded categories, each once";
-            return Err(ImportError::new(
-                format!("column `{}` is a feature in a form that has no place here", column.input),
-                hint,
-            ));
+    }
+    let mut out = Lowered { inputs: Vec::new(), ops: Vec::new(), names: Vec::new() };
+    let mut taken: BTreeMap<String, usize> = inputs.keys().map(|name| ((*name).to_owned(), 1)).collect();
+    let mut unchanged = BTreeSet::new();
+    for column in columns {
+        let (mut data_type, uses) = inputs[column.input.as_str()];
+        let in_place = uses == 1 || (column.changes.is_empty() && unchanged.insert(&column.input));
+        let name = if in_place { column.input.clone() } else { reserve_name(column.derived_name(), &mut taken) };
+        let mut source = &column.input;
+        // Only these steps can write to another column than they read.
+        if !in_place && !matches!(column.changes.first(), Some(Change::Table { .. } | Change::MissingIndicator)) {
+            out.ops.push(copy_column(source, &name, data_type));
+            source = &name;
+        }
+        for change in &column.changes {
+            let op = lower_change(change, source, &name, data_type);
+            (source, data_type) = (&name, op.gives().unwrap_or(data_type));
+            out.ops.push(op);
         }
         out.names.push(name);
     }
-    out.inputs = inputs.into_iter().map(|(name, ty)| (name.to_owned(), ty)).collect();
+    out.inputs = inputs.into_iter().map(|(name, (data_type, _))| (name.to_owned(), data_type)).collect();
     Ok(out)
 }
 
-/// A name that nothing has yet.
-fn free(name: &str, taken: &mut BTreeSet<String>) -> String {
-    let numbered = (2..).map(|i| format!("{name}_{i}"));
-    let found = std::iter::once(name.to_owned()).chain(numbered).find(|name| !taken.contains(name)).unwrap_or_default();
-    taken.insert(found.clone());
-    found
+/// Returns `name`, with a number appended if it is taken. `taken` holds the last number that was tried for each name.
+fn reserve_name(name: String, taken: &mut BTreeMap<String, usize>) -> String {
+    let mut candidate = name.clone();
+    while taken.contains_key(&candidate) {
+        let number = taken.entry(name.clone()).or_insert(1);
+        *number += 1;
+        candidate = format!("{name}_{number}");
+    }
+    taken.insert(candidate.clone(), 1);
+    candidate
 }
 
-impl Change {
-    fn encodes(&self) -> bool {
-        matches!(self, Change::Slots(_) | Change::Table { .. })
+fn copy_column(from: &str, to: &str, data_type: Type) -> Op {
+    match data_type {
+        Type::Float64 => Op::Product(Product { output: to.to_owned(), factors: vec![(from.to_owned(), 1)] }),
+        _ => sql_op(quote(from), from, to, data_type),
     }
 }
 
-fn operation(change: &Change, from: &str, to: &str, data_type: Type) -> Op {
+fn quote(column: &str) -> String {
+    format!("\"{}\"", column.replace('"', "\"\""))
+}
+
+fn sql_op(expression: String, from: &str, to: &str, data_type: Type) -> Op {
+    Op::Sql(SqlColumn { expression, params: BTreeMap::new(), reads: vec![from.to_owned()], data_type, column: to.to_owned() })
+}
+
+fn lower_change(change: &Change, from: &str, to: &str, data_type: Type) -> Op {
     let column = from.to_owned();
     match change {
-        Change::Fill(value) => Op::Fill(Fill { column, value: value.clone(), data_type }),
-        Change::Affine(shift, scale) => Op::Affine(Affine { column, shift: *shift, scale: *scale }),
-        Change::ZeroIsMissing => Op::Sql(SqlColumn {
-            expression: {
-                let quoted = format!("\"{}\"", column.replace('"', "\"\""));
-                format!("CASE WHEN abs({quoted}) > 1e-35 THEN {quoted} END")
-            },
-            params: BTreeMap::new(),
-            reads: vec![column.clone()],
-            data_type,
-            column,
-        }),
+        Change::Fill(value) => {
+            let data_type = if data_type.holds(value) { data_type } else { Type::Float64 };
+            Op::Fill(Fill { column, value: value.clone(), data_type })
+        }
+        Change::Scale(scaling) => Op::Affine(Affine { column, shift: scaling.shift, scale: scaling.multiplier() }),
+        Change::ZeroIsMissing => {
+            let x = quote(from);
+            sql_op(format!("CASE WHEN abs({x}) > 1e-35 THEN {x} END"), from, to, data_type)
+        }
+        Change::MissingBetween(low, high) => {
+            let x = format!("CAST({} AS DOUBLE)", quote(from));
+            let is_present = format!("{x} < CAST('{low:e}' AS DOUBLE) OR {x} > CAST('{high:e}' AS DOUBLE)");
+            sql_op(format!("CASE WHEN {is_present} THEN {x} END"), from, to, Type::Float64)
+        }
+        Change::MissingIndicator => Op::Indicate { column, output: to.to_owned() },
         Change::Slots(names) => Op::Slots(Slots { column, names: names.clone(), dropped: None, unknown: Unknown::Zero }),
-        Change::Table { numbers, unseen, missing } => {
+        Change::Table { numbers, unseen, missing, strict } => {
             let (names, numbers) = numbers.iter().cloned().unzip();
             let output = (from != to).then(|| to.to_owned());
-            let strict = unseen.is_none();
-            Op::Table(Table { names, numbers, unseen: *unseen, missing: *missing, strict, output, ..Table::of(from) })
+            Op::Table(Table { names, numbers, unseen: *unseen, missing: *missing, strict: *strict, output, ..Table::of(from) })
         }
     }
 }

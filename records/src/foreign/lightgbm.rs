@@ -2,16 +2,21 @@
 //! A feature says what a missing value is: none (NaN counts as 0), 0 and NaN, or NaN. Of categories those of a split's set go
 //! left; all others, and missing ones, go right.
 
-use std::collections::BTreeMap;
+mod pandas;
 
-use sheaf_job::features::{Type, float};
+use std::collections::{BTreeMap, BTreeSet};
+
+use sheaf_job::features::Type;
 use sheaf_learn::model::{Model, Task};
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::objective::Link;
 use sheaf_learn::trees::tree::Tree;
 
+use self::pandas::ColumnFacts;
+use super::categories::{CategoryList, DENSE_CODES};
 use super::columns::{Change, Column};
 use super::nodes::{self, Node, Rule, Split};
+use super::validation::{check_feature_count, check_output_count};
 use super::{Format, ImportError, Said, Trained};
 
 pub const TEXT: Format = Format { name: "LightGBM's `.txt`", is: |bytes| bytes.trim_ascii_start().starts_with(b"tree"), read };
@@ -22,6 +27,8 @@ const DEFAULT_LEFT: u8 = 2;
 /// What a missing value is, in the two bits above.
 const ZERO: u8 = 1;
 const NAN: u8 = 2;
+/// The number of 32-bit words that hold a bit for every possible category code.
+const MAX_WORDS: usize = 1 << 26;
 
 /// Lines `key=value`.
 #[derive(Default)]
@@ -81,10 +88,21 @@ impl Nodes {
         };
         let splits = out.feature.len();
         let lists = [out.threshold.len(), out.decision.len(), out.left.len(), out.right.len(), out.value.len().wrapping_sub(1)];
-        match lists.iter().all(|length| *length == splits) {
-            true => Ok(out),
-            false => Err(ImportError::damaged("the lists of a tree differ in length")),
+        if lists.iter().any(|length| *length != splits) {
+            return Err(ImportError::damaged("the lists of a tree differ in length"));
         }
+        // Each categorical split has its own set, so the sets cannot be larger than the file allows.
+        let mut used = BTreeSet::new();
+        let has_own_set = |split: usize| {
+            let number = out.threshold[split];
+            number >= 0.0 && number + 1.0 < out.bounds.len() as f64 && used.insert(number as usize)
+        };
+        let are_bounds_valid = out.bounds.is_sorted() && out.bounds.last().is_none_or(|end| *end <= out.words.len());
+        if !are_bounds_valid || out.words.len() > MAX_WORDS || !(0..splits).filter(|i| out.is_of_categories(*i)).all(has_own_set)
+        {
+            return Err(ImportError::damaged("the category sets of a tree are invalid"));
+        }
+        Ok(out)
     }
 
     /// Codes in the set of a split by categories.
@@ -108,18 +126,25 @@ impl Nodes {
     }
 
     /// The tree with its leaves multiplied by a factor.
-    fn tree(&self, factor: f64) -> Result<Tree, ImportError> {
+    fn tree(&self, factor: f64, categories: &[Option<CategoryList>]) -> Result<Tree, ImportError> {
         let splits = self.feature.len();
         // Splits first, then leaves: a child below 0 is the leaf `!child`.
         let place = |child: i64| if child < 0 { splits + !child as usize } else { child as usize };
+        let mut is_visited = vec![false; splits];
         nodes::tree(0, 2 * splits + 1, |id| {
             if let Some(leaf) = id.checked_sub(splits) {
                 let value = self.value.get(leaf).ok_or_else(|| ImportError::damaged(format!("a tree has no leaf {leaf}")))?;
                 let rows = self.leaf_rows.get(leaf).copied().unwrap_or(0);
                 return Ok(Node::Leaf { value: value * factor, cover: rows as f64, rows });
             }
+            if std::mem::replace(&mut is_visited[id], true) {
+                return Err(ImportError::damaged(format!("node {id} of a tree has two parents")));
+            }
             let (rule, missing_left) = match (self.is_of_categories(id), self.missing(id)) {
-                (true, _) => (Rule::Among(self.set(id)), false),
+                (true, _) => {
+                    let list = categories.get(self.feature[id] as usize).and_then(Option::as_ref);
+                    (Rule::Among(self.set(id).into_iter().filter_map(|code| list?.slot(code)).collect()), false)
+                }
                 (false, ZERO | NAN) => (Rule::AtMost(self.threshold[id]), self.decision[id] & DEFAULT_LEFT != 0),
                 (false, _) => (Rule::AtMost(self.threshold[id]), 0.0 <= self.threshold[id]),
             };
@@ -138,8 +163,9 @@ fn objective(text: &str) -> Option<(Task, Link, f64)> {
     let rest: Vec<&str> = words.collect();
     let sigmoid = rest.iter().find_map(|word| word.strip_prefix("sigmoid:")?.parse().ok()).unwrap_or(1.0);
     Some(match name {
-        "regression" if rest.contains(&"sqrt") => (Task::Regression, Link::Square, 1.0),
-        "regression" | "regression_l1" | "huber" | "fair" | "quantile" | "mape" => (Task::Regression, Link::Identity, 1.0),
+        "regression" | "regression_l1" | "huber" | "fair" | "quantile" | "mape" => {
+            (Task::Regression, if rest.contains(&"sqrt") { Link::Square } else { Link::Identity }, 1.0)
+        }
         "poisson" | "gamma" | "tweedie" => (Task::Regression, Link::Log, 1.0),
         "cross_entropy" => (Task::Regression, Link::Logistic, 1.0),
         "cross_entropy_lambda" => (Task::Regression, Link::LogOnePlus, 1.0),
@@ -175,93 +201,124 @@ fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
         let hint = "models of LightGBM's own objectives can be imported; what another one makes of a score is not in the file";
         return Err(ImportError::new(format!("the objective `{own}` is not known here"), hint));
     };
-    let outputs: usize = head.number("num_tree_per_iteration")?;
+    let outputs = check_output_count(head.number("num_tree_per_iteration")?)?;
     let names: Vec<String> = head.text("feature_names")?.split(' ').map(str::to_owned).collect();
-    if names.len() != head.number::<usize>("max_feature_idx")? + 1 {
+    if check_feature_count(names.len())? - 1 != head.number::<usize>("max_feature_idx")? {
         return Err(ImportError::damaged("the names of the features are not as many as it says"));
     }
-    let names = said.names(names)?;
+    let inputs = said.names(names)?;
+    let listed_trees = head.all::<usize>("tree_sizes")?.len();
+    if !blocks.len().is_multiple_of(outputs) || (listed_trees != 0 && listed_trees != blocks.len()) {
+        return Err(ImportError::damaged(format!("it has {} trees, which does not match its header", blocks.len())));
+    }
     let blocks = blocks.iter().map(Nodes::read).collect::<Result<Vec<_>, _>>()?;
-    let rounds = blocks.len().div_ceil(outputs.max(1)).max(1);
+    let usage = collect_usage(&inputs, &blocks)?;
+    let (mut pandas_lists, notes) = read_pandas_lists(&inputs, &usage, &head, &rest, said)?;
+    let (mut columns, mut categories, mut spare_codes) = (Vec::new(), Vec::new(), DENSE_CODES);
+    for (j, (name, usage)) in inputs.iter().cloned().zip(&usage).enumerate() {
+        let stored = pandas_lists.remove(&j);
+        let is_pandas_category = stored.is_some();
+        let list = match (said.category_list(&name), stored) {
+            // The stored list knows the type of the categories, which the command line does not.
+            (Some(given), Some(stored)) if given.names == stored.names => Some(stored),
+            (given, stored) => given.or(stored),
+        };
+        let list = list.or_else(|| usage.codes.as_ref().map(|codes| CategoryList::from_codes(codes, &mut spare_codes)));
+        let mut column = match &list {
+            Some(list) if usage.by_number => list.code_column(name),
+            Some(list) => list.slot_column(name),
+            None => Column::plain(name, Type::Float64),
+        };
+        if usage.zero_is_missing {
+            column = column.then(Change::ZeroIsMissing);
+        }
+        columns.push(Column { is_pandas_category, ..column });
+        categories.push(list);
+    }
+    let rounds = (blocks.len() / outputs).max(1);
     let factor = if is_average { steepness / rounds as f64 } else { steepness };
-    let trees = blocks.iter().map(|block| block.tree(factor)).collect::<Result<Vec<_>, _>>()?;
+    let trees = blocks.iter().map(|block| block.tree(factor, &categories)).collect::<Result<Vec<_>, _>>()?;
     let model = TreeModel { task, link, base: vec![0.0; outputs], trees, single: false };
-    let columns = columns(names, &blocks, &rest, said)?;
     let library = match head.0.get("version") {
         Some(version) => format!("LightGBM (format {version})"),
         None => "LightGBM".to_owned(),
     };
-    Ok(Trained { library, columns, model: Model::Trees(model), classes: Vec::new(), notes: Vec::new() })
+    Ok(Trained { library, inputs, columns, model: Model::Trees(model), classes: Vec::new(), notes })
 }
 
-/// The columns by how trees split them.
-fn columns(names: Vec<String>, blocks: &[Nodes], rest: &Lines<'_>, said: &Said) -> Result<Vec<Column>, ImportError> {
-    let mut codes = vec![None; names.len()];
-    let (mut by_number, mut zero_is_missing) = (vec![false; names.len()], vec![false; names.len()]);
+/// How the trees split one column.
+#[derive(Clone, Default)]
+struct ColumnUsage {
+    /// The codes in its categorical splits, if it has any such split.
+    codes: Option<BTreeSet<u32>>,
+    by_number: bool,
+    zero_is_missing: bool,
+    /// Whether a threshold is not the midpoint of two integers.
+    has_fractions: bool,
+}
+
+fn collect_usage(names: &[String], blocks: &[Nodes]) -> Result<Vec<ColumnUsage>, ImportError> {
+    let mut all = vec![ColumnUsage::default(); names.len()];
     for (block, split) in blocks.iter().flat_map(|block| (0..block.feature.len()).map(move |split| (block, split))) {
         let j = block.feature[split] as usize;
-        if j >= names.len() {
+        let Some(usage) = all.get_mut(j) else {
             return Err(ImportError::damaged(format!("a tree splits by feature {j}, and there are {}", names.len())));
+        };
+        if block.is_of_categories(split) {
+            usage.codes.get_or_insert_default().extend(block.set(split));
+        } else {
+            let doubled = 2.0 * block.threshold[split];
+            usage.by_number = true;
+            usage.zero_is_missing |= block.missing(split) == ZERO;
+            usage.has_fractions |= (doubled - doubled.round()).abs() > 1e-6;
         }
-        match block.is_of_categories(split) {
-            true => codes[j] = codes[j].max(block.set(split).last().copied()),
-            false => {
-                by_number[j] = true;
-                zero_is_missing[j] |= block.missing(split) == ZERO;
-            }
+        if usage.by_number && usage.codes.is_some() {
+            return Err(ImportError::damaged(format!("column `{}` is split by categories and by numbers", names[j])));
         }
     }
-    let mut own = pandas(&codes, rest)?;
-    let column = |(j, name): (usize, String)| {
-        let Some(most) = codes[j] else {
-            let plain = Column::plain(name, Type::Float64);
-            return Ok(if zero_is_missing[j] { plain.then(Change::ZeroIsMissing) } else { plain });
-        };
-        if by_number[j] {
-            return Err(ImportError::damaged(format!("column `{name}` is split by categories and by numbers")));
-        }
-        let (names, data_type) = match (said.categories.get(&name), own.remove(&j)) {
-            (Some(names), _) => (names.clone(), Type::Text),
-            (None, Some(known)) => known,
-            (None, None) => ((0..=most).map(|code| code.to_string()).collect(), Type::Int(64)),
-        };
-        // A code beyond the names is one that no row can have.
-        Ok(Column::plain(name, data_type).then(Change::Slots(names)))
-    };
-    names.into_iter().enumerate().map(column).collect()
+    Ok(all)
 }
 
-/// Categories that pandas had, by the number of their column: they are kept in the order of the columns of categories.
-fn pandas(codes: &[Option<u32>], rest: &Lines<'_>) -> Result<BTreeMap<usize, (Vec<String>, Type)>, ImportError> {
+/// Returns the pandas categories by column number, and a note for each column that is not certain.
+fn read_pandas_lists(
+    names: &[String],
+    usage: &[ColumnUsage],
+    head: &Lines<'_>,
+    rest: &Lines<'_>,
+    said: &Said,
+) -> Result<(BTreeMap<usize, CategoryList>, Vec<String>), ImportError> {
     let text = rest.0.get("pandas_categorical").map_or("null", |text| text.trim());
     let lists: Option<Vec<Vec<serde_json::Value>>> =
         serde_json::from_str(text).map_err(|e| ImportError::damaged(format!("the categories of pandas: {e}")))?;
-    let Some(lists) = lists.filter(|lists| !lists.is_empty()) else { return Ok(BTreeMap::new()) };
-    let listed = rest.0.get("categorical_feature").copied().unwrap_or_default();
-    let named: Vec<usize> = listed.split(',').filter_map(|number| number.trim().parse().ok()).collect();
-    let split: Vec<usize> = (0..codes.len()).filter(|j| codes[*j].is_some()).collect();
-    let of = [named, split].into_iter().find(|columns| columns.len() == lists.len()).ok_or_else(|| {
-        ImportError::new(
-            "the file does not say which columns its categories belong to",
-            "say them by `--categories COLUMN=FIRST,SECOND…`, in the order that they had in pandas",
+    let lists: Vec<CategoryList> = lists.iter().flatten().map(|values| CategoryList::from_json(values)).collect();
+    let declared = rest.0.get("categorical_feature").copied().unwrap_or_default().split(',');
+    let declared: BTreeSet<usize> = declared.filter_map(|number| number.trim().parse().ok()).collect();
+    let mut infos = head.0.get("feature_infos").copied().unwrap_or_default().split(' ');
+    let facts = usage
+        .iter()
+        .enumerate()
+        .map(|(j, usage)| parse_feature_info(infos.next().unwrap_or("none"), declared.contains(&j), usage));
+    let given: Vec<Option<CategoryList>> = names.iter().map(|name| said.category_list(name)).collect();
+    let assignment = pandas::assign_lists(&lists, &facts.collect::<Vec<_>>(), &given)?;
+    let note = |list: &usize| {
+        let (column, first) = (&names[assignment.columns[*list]], lists[*list].names.first().map_or("", String::as_str));
+        format!(
+            "the file does not name the column whose pandas categories begin with `{first}`; its values best fit `{column}`. If \
+             that is wrong, import the model again with `--categories`"
         )
-    })?;
-    let names = |list: Vec<serde_json::Value>| {
-        let is_text = list.iter().any(|value| value.is_string());
-        let name = |value: serde_json::Value| match value {
-            serde_json::Value::String(text) => text,
-            serde_json::Value::Number(number) => number.as_f64().map_or_else(|| number.to_string(), float),
-            other => other.to_string(),
-        };
-        let is_flag = list.iter().all(serde_json::Value::is_boolean);
-        let data_type = if is_text {
-            Type::Text
-        } else if is_flag {
-            Type::Bool
-        } else {
-            Type::Int(64)
-        };
-        (list.into_iter().map(name).collect(), data_type)
     };
-    Ok(of.into_iter().zip(lists.into_iter().map(names)).collect())
+    let notes = assignment.uncertain.iter().map(note).collect();
+    Ok((assignment.columns.into_iter().zip(lists).collect(), notes))
+}
+
+/// Parses an entry of `feature_infos`: `[min:max]` for numbers, `-1:0:1` for categories, or `none` for a constant column.
+fn parse_feature_info(info: &str, is_declared: bool, usage: &ColumnUsage) -> ColumnFacts {
+    let is_range = info.starts_with('[');
+    let values: Vec<f64> = info.trim_matches(['[', ']']).split(':').filter_map(|value| value.parse().ok()).collect();
+    let split_codes = usage.codes.iter().filter_map(BTreeSet::last).map(|code| f64::from(*code));
+    ColumnFacts {
+        is_categorical: !is_range && (is_declared || !values.is_empty() || usage.codes.is_some()),
+        max_value: values.iter().copied().chain(split_codes).reduce(f64::max),
+        has_other_values: usage.has_fractions || (is_range && values.iter().any(|value| *value < 0.0 || value.fract() != 0.0)),
+    }
 }

@@ -1,26 +1,36 @@
 //! Models that other libraries trained, as models of this one: listed, scored, explained and measured like its own. A format is
 //! one file and one line here. What a file cannot say (names of classes, of columns without any) is said beside it.
 
+mod budget;
+mod categories;
 mod columns;
 mod lightgbm;
 mod nodes;
 mod onnx;
+mod probes;
+mod scaling;
+mod sklearn;
 mod ubjson;
+mod validation;
 mod xgboost;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use sheaf_dataflow::pipeline::Pipeline;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
 use sheaf_dataflow::view::View;
 use sheaf_job::features::{FittedStep, Type};
 use sheaf_job::{Job, Roles, Table};
+use sheaf_learn::decision::decided;
 use sheaf_learn::model::{Model, Task};
 use sheaf_learn::shard::{Feature, FeatureKind, Schema};
+use sheaf_learn::trees::objective::Link;
 
+use self::categories::CategoryList;
 use self::columns::{Column, Lowered};
+pub use self::probes::ProbeValues;
 use crate::artifact::Artifact;
 use crate::fault::Fault;
 use crate::registry::Record;
@@ -29,6 +39,9 @@ use crate::registry::Record;
 pub const TABLE: &str = "rows";
 /// What the target is called unless somebody says it.
 const TARGET: &str = "target";
+/// The probability from which a forest predicts the positive class. scikit-learn gives a tied vote to the negative class, and
+/// the margin covers the rounding errors of adding up the votes.
+const MAJORITY: f64 = 0.5 + 1e-12;
 
 /// A format that is read.
 struct Format {
@@ -39,7 +52,7 @@ struct Format {
     read: fn(&[u8], &Said) -> Result<Trained, ImportError>,
 }
 
-const FORMATS: &[Format] = &[xgboost::JSON, xgboost::UBJSON, lightgbm::TEXT, onnx::FILE];
+const FORMATS: &[Format] = &[sklearn::JSON, xgboost::JSON, xgboost::UBJSON, lightgbm::TEXT, onnx::FILE];
 
 /// Files that people have of their models and that cannot be read: how they begin, what they are, and what to do.
 #[rustfmt::skip]
@@ -72,7 +85,7 @@ impl ImportError {
 }
 
 /// What is said beside a file.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Said {
     /// Names of the columns in the model's order; none: as the file has them.
     pub columns: Vec<String>,
@@ -82,9 +95,53 @@ pub struct Said {
     pub classes: Vec<String>,
     /// Of columns that the model knows by codes from 0: the categories in their order.
     pub categories: BTreeMap<String, Vec<String>>,
+    /// The type of those categories, for columns that are not text.
+    pub category_types: BTreeMap<String, Type>,
+    /// The number that an XGBoost model treats as a missing value, besides NaN.
+    pub missing: Option<f64>,
+}
+
+/// The file of `--metadata`.
+#[derive(Deserialize, Default)]
+#[serde(default, deny_unknown_fields)]
+struct MetadataFile {
+    columns: Vec<String>,
+    classes: Vec<Value>,
+    categories: BTreeMap<String, Vec<Value>>,
 }
 
 impl Said {
+    /// Reads a JSON object with the optional keys `columns`, `classes` and `categories`.
+    ///
+    /// # Errors
+    /// The text is not such an object.
+    pub fn from_json(bytes: &[u8]) -> Result<Self, ImportError> {
+        let example = r#"write an object such as {"columns": ["age", "town"], "categories": {"town": ["Bath", "York"]}}"#;
+        let file: MetadataFile = serde_json::from_slice(bytes).map_err(|e| ImportError::new(e.to_string(), example))?;
+        let classes = file.classes.iter().map(categories::canonical_text).collect();
+        let mut said = Self { columns: file.columns, classes, ..Self::default() };
+        for (column, values) in file.categories {
+            let list = CategoryList::from_json(&values);
+            said.category_types.insert(column.clone(), list.data_type);
+            said.categories.insert(column, list.names);
+        }
+        Ok(said)
+    }
+
+    /// Returns the categories that were given for a column.
+    fn category_list(&self, column: &str) -> Option<CategoryList> {
+        let data_type = self.category_types.get(column).copied().unwrap_or(Type::Text);
+        Some(CategoryList::new(self.categories.get(column)?.clone(), data_type))
+    }
+
+    /// Returns an input of a model. If the model takes numbers and categories were given, it gets their codes.
+    fn input_column(&self, name: String, data_type: Type) -> Column {
+        match self.category_list(&name).filter(|_| data_type.is_number()) {
+            Some(list) => list.code_column(name),
+            None => Column::plain(name, data_type),
+        }
+    }
+
     /// Names of so many features.
     fn names(&self, own: Vec<String>) -> Result<Vec<String>, ImportError> {
         let names = match self.columns.len() {
@@ -97,10 +154,9 @@ impl Said {
                 ));
             }
         };
-        let twice = names.iter().enumerate().find(|(i, name)| names[..*i].contains(name));
-        match twice {
+        match find_duplicate(&names) {
             None => Ok(names),
-            Some((_, name)) => {
+            Some(name) => {
                 let hint = "name the columns in the model's order by `--columns`, each once";
                 Err(ImportError::new(format!("two features of the model are called `{name}`"), hint))
             }
@@ -108,10 +164,17 @@ impl Said {
     }
 }
 
+fn find_duplicate(names: &[String]) -> Option<&String> {
+    let mut seen = BTreeSet::new();
+    names.iter().find(|name| !seen.insert(*name))
+}
+
 /// What a file holds.
 struct Trained {
     /// Which program wrote it, as far as that is known.
     library: String,
+    /// The input columns in the order that the library takes them, including those that no feature reads.
+    inputs: Vec<String>,
     /// Where each feature of the model comes from, in their order.
     columns: Vec<Column>,
     model: Model,
@@ -144,6 +207,10 @@ pub struct Imported {
     pub artifact: Artifact,
     /// Its one table and the target: what stands for the job that a model of this program has.
     pub job: Job,
+    /// The input columns in the order that the library takes them.
+    pub inputs: Vec<String>,
+    /// The values of each input column that are worth testing.
+    pub probe_values: BTreeMap<String, ProbeValues>,
     /// What somebody should know.
     pub notes: Vec<String>,
 }
@@ -161,8 +228,9 @@ impl Imported {
             version: None,
             sha256: self.artifact.sha256()?,
             artifact: document,
-            // The same file under the same name is the same version.
-            job_id: format!("import-{}", &origin.sha256[..16]),
+            // The registry gives an equal model its existing version. The file alone does not identify the model, which
+            // also depends on the options and on the release that read it.
+            job_id: format!("import-{}", ulid::Ulid::new()),
             created: now,
             job: self.job.clone(),
             data_fingerprint: String::new(),
@@ -188,11 +256,19 @@ impl Imported {
 /// It is of no format that is known, holds what has no place here, or does not go with what is said.
 pub fn import(bytes: &[u8], name: &str, said: &Said) -> Result<Imported, ImportError> {
     let Some(format) = FORMATS.iter().find(|format| (format.is)(bytes)) else { return Err(unknown(bytes)) };
-    let trained = (format.read)(bytes, said)?;
-    let known: Vec<&str> = trained.columns.iter().map(|column| column.input.as_str()).collect();
-    if let Some(column) = said.categories.keys().find(|column| !known.contains(&column.as_str())) {
-        return Err(ImportError::new(format!("the model has no column `{column}`"), format!("it has {}", known.join(", "))));
+    let mut trained = (format.read)(bytes, said)?;
+    check_options(&trained, said)?;
+    validation::check_feature_count(trained.columns.len())?;
+    trained.columns.iter().try_for_each(Column::validate)?;
+    if let Model::Trees(trees) = &mut trained.model {
+        validation::check_trees(trees, &trained.columns)?;
+        scaling::fold_into_thresholds(&mut trained.columns, trees);
+        // Classifiers may be trained with `reg:logistic` or `cross_entropy`.
+        if (trees.task, trees.link, said.classes.len()) == (Task::Regression, Link::Logistic, 2) {
+            trees.task = Task::Binary;
+        }
     }
+    let probe_values = probes::collect(&trained.columns, &trained.model);
     let target = target(&trained, said)?;
     let Lowered { inputs, ops, names } = columns::lower(&trained.columns)?;
     let feature = |name| Feature { name, kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
@@ -206,9 +282,33 @@ pub fn import(bytes: &[u8], name: &str, said: &Said) -> Result<Imported, ImportE
     };
     pipeline.schema.features = View::scoring(&pipeline).schema().features;
     trained.model.check(&pipeline.schema).map_err(ImportError::damaged)?;
+    validation::check_coefficients(&trained.model, &pipeline.schema)?;
     let columns = Roles { target: pipeline.target.as_ref().map(|target| target.column.clone()), ..Roles::default() };
     let job = Job { columns, tables: vec![Table::at(TABLE, "")], ..Job::named(name) };
-    Ok(Imported { library: trained.library, artifact: Artifact::new(pipeline, trained.model), job, notes: trained.notes })
+    let Trained { library, inputs, mut model, notes, .. } = trained;
+    if matches!(&model, Model::Trees(trees) if (trees.task, trees.link) == (Task::Binary, Link::Probability)) {
+        model = decided(&model, None, MAJORITY);
+    }
+    Ok(Imported { library, artifact: Artifact::new(pipeline, model), job, inputs, probe_values, notes })
+}
+
+/// Rejects options that do not apply to the model.
+fn check_options(trained: &Trained, said: &Said) -> Result<(), ImportError> {
+    for (column, names) in &said.categories {
+        if !trained.inputs.contains(column) {
+            let hint = format!("it has {}", trained.inputs.join(", "));
+            return Err(ImportError::new(format!("the model has no column `{column}`"), hint));
+        }
+        if let Some(name) = find_duplicate(names) {
+            let message = format!("duplicate category `{name}` of column `{column}`");
+            return Err(ImportError::new(message, "name each category once, in the order of the codes"));
+        }
+    }
+    if said.missing.is_some() && !trained.library.starts_with("XGBoost") {
+        let message = format!("`--missing` applies only to XGBoost, but this model is from {}", trained.library);
+        return Err(ImportError::new(message, "leave `--missing` out"));
+    }
+    Ok(())
 }
 
 fn unknown(bytes: &[u8]) -> ImportError {
@@ -247,8 +347,18 @@ fn target(trained: &Trained, said: &Said) -> Result<Option<TargetSpec>, ImportEr
         let hint = "name all in the order of their numbers, the negative one of two first";
         return Err(ImportError::new(format!("the model has {count} classes, and {named} are named"), hint));
     }
-    let types = [Type::Int(64), Type::Bool, Type::Text];
-    let data_type = types.into_iter().find(|ty| classes.iter().all(|class| ty.holds(class))).unwrap_or(Type::Text);
+    if let Some(class) = find_duplicate(&classes) {
+        return Err(ImportError::new(format!("duplicate class `{class}`"), "name each class once with `--classes`"));
+    }
+    // A label such as `007` is text: as a number it would be predicted as `7`.
+    let is_integer = |class: &String| class.parse::<i64>().is_ok_and(|number| number.to_string() == *class);
+    let data_type = if classes.iter().all(is_integer) {
+        Type::Int(64)
+    } else if classes.iter().all(|class| Type::Bool.holds(class)) {
+        Type::Bool
+    } else {
+        Type::Text
+    };
     let kind = match (trained.model.task(), classes.as_slice()) {
         (Task::Binary, [negative, positive]) => TargetKind::Binary { negative: negative.clone(), positive: positive.clone() },
         _ => TargetKind::Multiclass { values: classes },

@@ -63,13 +63,15 @@ pub fn tree(root: usize, count: usize, mut node: impl FnMut(usize) -> Result<Nod
         let place = match node(id)? {
             Node::Leaf { value, cover, rows } => {
                 out.value.push(value);
-                out.leaf_cover.push(cover);
+                out.leaf_cover.push(clean_statistic(cover));
                 out.leaf_rows.push(rows);
                 !(out.value.len() as i32 - 1)
             }
             Node::Split(split) => {
                 let at = out.splits();
                 let (threshold, slots) = match split.rule {
+                    // JSON has no infinity, and trees clamp their inputs to the range of f32.
+                    Rule::AtMost(threshold) if threshold.is_infinite() => (f64::from(f32::MAX).copysign(threshold), None),
                     Rule::AtMost(threshold) => (threshold, None),
                     Rule::Among(slots) => (0.0, Some(slots)),
                 };
@@ -78,8 +80,8 @@ pub fn tree(root: usize, count: usize, mut node: impl FnMut(usize) -> Result<Nod
                 out.categorical.push(slots.is_some());
                 out.slots.push(slots.unwrap_or_default());
                 out.missing_left.push(split.missing_left);
-                out.gain.push(split.gain);
-                out.cover.push(split.cover);
+                out.gain.push(clean_statistic(split.gain));
+                out.cover.push(clean_statistic(split.cover));
                 out.left.push(0);
                 out.right.push(0);
                 due.extend([(split.left, Some((at, false))), (split.right, Some((at, true)))]);
@@ -95,18 +97,36 @@ pub fn tree(root: usize, count: usize, mut node: impl FnMut(usize) -> Result<Nod
     Ok(out)
 }
 
+/// Limits a gain or cover, which no prediction depends on, so that sums of them are finite and can be stored.
+fn clean_statistic(value: f64) -> f64 {
+    if value.is_nan() { 0.0 } else { value.clamp(f64::from(f32::MIN), f64::from(f32::MAX)) }
+}
+
+/// The number of empty trees that may be added beyond one for each real tree.
+const MAX_PADDING: usize = 1 << 16;
+
 /// Trees of several outputs, each with its number, in the order of a model: one for each output in turn. Those of one output
 /// keep their order; where one has fewer, trees that add nothing stand in.
-pub fn in_turn(trees: Vec<(usize, Tree)>, outputs: usize) -> Vec<Tree> {
+///
+/// # Errors
+/// A tree belongs to no output, or nearly all trees belong to a few of many outputs.
+pub fn in_turn(trees: Vec<(usize, Tree)>, outputs: usize) -> Result<Vec<Tree>, ImportError> {
+    let count = trees.len();
     let mut own = vec![VecDeque::new(); outputs];
-    trees.into_iter().for_each(|(output, tree)| own[output].push_back(tree));
+    for (output, tree) in trees {
+        let unknown = || ImportError::damaged(format!("a tree belongs to output {output}, but the model has {outputs}"));
+        own.get_mut(output).ok_or_else(unknown)?.push_back(tree);
+    }
     let rounds = own.iter().map(VecDeque::len).max().unwrap_or(0);
+    if rounds.saturating_mul(outputs) > 2 * count + MAX_PADDING {
+        return Err(ImportError::damaged(format!("one of {outputs} outputs has {rounds} of the {count} trees")));
+    }
     let nothing = Tree { value: vec![0.0], leaf_cover: vec![0.0], leaf_rows: vec![0], ..Tree::default() };
     let mut out = Vec::with_capacity(rounds * outputs);
     for _ in 0..rounds {
         out.extend(own.iter_mut().map(|trees| trees.pop_front().unwrap_or_else(|| nothing.clone())));
     }
-    out
+    Ok(out)
 }
 
 #[cfg(test)]
@@ -150,7 +170,7 @@ mod tests {
     fn trees_take_turns() {
         let of = |value: f64| Tree { value: vec![value], ..Tree::default() };
         let trees = vec![(0, of(1.0)), (0, of(2.0)), (1, of(3.0))];
-        let values: Vec<f64> = in_turn(trees, 2).iter().map(|tree| tree.value[0]).collect();
+        let values: Vec<f64> = in_turn(trees, 2).unwrap().iter().map(|tree| tree.value[0]).collect();
         assert_eq!(values, [1.0, 3.0, 2.0, 0.0]);
     }
 }

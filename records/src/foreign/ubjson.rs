@@ -58,6 +58,10 @@ impl Reader<'_> {
 
     fn length(&mut self) -> Result<usize, ImportError> {
         let marker = self.byte()?;
+        // Any other value could have a length of its own, without end.
+        if !b"iUIlL".contains(&marker) {
+            return Err(ImportError::damaged("a length is no whole number"));
+        }
         let length = self.value(marker, 0)?.as_u64().and_then(|length| usize::try_from(length).ok());
         length.ok_or_else(|| ImportError::damaged("a length is no whole number"))
     }
@@ -80,6 +84,10 @@ impl Reader<'_> {
         if self.bytes.get(self.at) == Some(&b'#') {
             self.at += 1;
             said.1 = Some(self.length()?);
+        }
+        // Values of these types take no bytes, so a short file could hold any number of them.
+        if matches!(said.0, Some(b'Z' | b'T' | b'F')) && said.1.is_none_or(|count| count > 0) {
+            return Err(ImportError::damaged("a typed container holds values without content"));
         }
         Ok(said)
     }

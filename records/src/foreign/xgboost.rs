@@ -2,18 +2,23 @@
 //! and add f32 leaves to an f32 score, tree after tree, which a [`TreeModel`] with `single` does too. Of categories those of a
 //! split's set go right, all others left; a missing one goes where the split says, so it gets a slot of its own.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use sheaf_job::features::{Type, float};
+use serde_json::Value;
+use sheaf_job::features::Type;
 use sheaf_learn::math;
 use sheaf_learn::model::{LinearModel, Model, SoftmaxModel, Task};
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::objective::Link;
 use sheaf_learn::trees::tree::Tree;
 
+use super::categories::{CategoryList, DENSE_CODES};
 use super::columns::{Change, Column};
 use super::nodes::{self, Node, Rule, Split};
+use super::scaling::{round_to_f32, rounding_interval};
+use super::validation::{check_feature_count, check_output_count};
 use super::{Format, ImportError, Said, Trained, ubjson};
 
 pub const JSON: Format = Format { name: "XGBoost's `.json`", is: is_json, read: read_json };
@@ -25,7 +30,7 @@ fn is_json(bytes: &[u8]) -> bool {
 }
 
 fn read_json(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
-    let file: File = serde_json::from_slice(bytes).map_err(|e| match e.classify() {
+    let file: File = serde_json::from_slice(&replace_non_finite(bytes)).map_err(|e| match e.classify() {
         serde_json::error::Category::Data => ImportError::new(
             format!("this JSON is no model that XGBoost has written: {e}"),
             "import what `save_model` writes; `dump_model` leaves out what predictions need",
@@ -33,6 +38,33 @@ fn read_json(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
         _ => ImportError::damaged(e),
     })?;
     file.trained(said)
+}
+
+/// Replaces the `NaN` and `Infinity` that XGBoost and Python write, and that JSON does not allow, by `null` and the largest f32.
+fn replace_non_finite(bytes: &[u8]) -> Cow<'_, [u8]> {
+    const REPLACEMENTS: [(&[u8], &[u8]); 2] = [(b"NaN", b"null"), (b"Infinity", b"3.4028234e38")];
+    let (mut out, mut copied, mut at, mut in_string) = (Vec::new(), 0, 0, false);
+    while let Some(byte) = bytes.get(at) {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => at += 1,
+            b'N' | b'I' if !in_string => {
+                if let Some((word, replacement)) = REPLACEMENTS.iter().find(|(word, _)| bytes[at..].starts_with(word)) {
+                    out.extend_from_slice(&bytes[copied..at]);
+                    out.extend_from_slice(replacement);
+                    copied = at + word.len();
+                    at = copied - 1;
+                }
+            }
+            _ => {}
+        }
+        at += 1;
+    }
+    if copied == 0 {
+        return Cow::Borrowed(bytes);
+    }
+    out.extend_from_slice(&bytes[copied..]);
+    Cow::Owned(out)
 }
 
 fn read_ubjson(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
@@ -87,6 +119,8 @@ struct Booster {
 #[derive(Deserialize)]
 struct Parts {
     #[serde(default)]
+    gbtree_model_param: BTreeMap<String, Value>,
+    #[serde(default)]
     trees: Vec<Nodes>,
     #[serde(default)]
     tree_info: Vec<usize>,
@@ -119,7 +153,8 @@ struct Nodes {
     left_children: Vec<i64>,
     right_children: Vec<i64>,
     split_indices: Vec<u32>,
-    split_conditions: Vec<f32>,
+    /// Categorical splits have NaN here in versions 1.6 to 2.0.
+    split_conditions: Vec<Option<f32>>,
     default_left: Vec<Flag>,
     #[serde(default)]
     loss_changes: Vec<Option<f64>>,
@@ -159,12 +194,13 @@ impl Flag {
 }
 
 /// How an objective predicts: the task, the link, and whether the base is said as a prediction and not as a score.
-fn objective(name: &str) -> Option<(Task, Link, bool)> {
+fn objective(name: &str, version: &[u32]) -> Option<(Task, Link, bool)> {
     Some(match name {
         "binary:logistic" => (Task::Binary, Link::Logistic, true),
         "binary:hinge" => (Task::Binary, Link::Step, false),
         "reg:logistic" => (Task::Regression, Link::Logistic, true),
-        "binary:logitraw" => (Task::Regression, Link::Identity, true),
+        // The base score has been a margin since https://github.com/dmlc/xgboost/pull/6517.
+        "binary:logitraw" => (Task::Regression, Link::Identity, version < [1, 3, 1].as_slice()),
         "multi:softprob" | "multi:softmax" => (Task::Multiclass, Link::Softmax, false),
         "count:poisson" | "reg:gamma" | "reg:tweedie" | "survival:cox" | "survival:aft" => (Task::Regression, Link::Log, true),
         "rank:ndcg" | "rank:pairwise" | "rank:map" => (Task::Ranking, Link::Identity, false),
@@ -179,15 +215,11 @@ fn objective(name: &str) -> Option<(Task, Link, bool)> {
     })
 }
 
-fn narrow(x: f64) -> f64 {
-    f64::from(x as f32)
-}
-
 /// A base that is said as a prediction, as a score, in f32 steps.
 fn score_of(link: Link, base: f64) -> f64 {
     match link {
-        Link::Log => narrow(math::ln(base)),
-        _ => -narrow(math::ln(narrow(narrow(1.0 / base) - 1.0))),
+        Link::Log => round_to_f32(math::ln(base)),
+        _ => -round_to_f32(math::ln(round_to_f32(round_to_f32(1.0 / base) - 1.0))),
     }
 }
 
@@ -195,13 +227,13 @@ impl File {
     fn trained(self, said: &Said) -> Result<Trained, ImportError> {
         let Learner { attributes, feature_names, feature_types, gradient_booster, learner_model_param: params, objective: own } =
             self.learner;
-        let Some((task, link, is_prediction)) = objective(&own.name) else {
+        let Some((task, link, is_prediction)) = objective(&own.name, &self.version) else {
             let hint = "models of XGBoost's own objectives can be imported; what another one makes of a score is not in the file";
             return Err(ImportError::new(format!("the objective `{}` is not known here", own.name), hint));
         };
         let count = |text: &str| text.parse::<usize>().map_err(|_| ImportError::damaged(format!("`{text}` is no number")));
-        let (features, classes) = (count(&params.num_feature)?, count(&params.num_class)?);
-        let outputs = if task == Task::Multiclass { classes.max(2) } else { 1 };
+        let (features, classes) = (check_feature_count(count(&params.num_feature)?)?, count(&params.num_class)?);
+        let outputs = if task == Task::Multiclass { check_output_count(classes.max(2))? } else { 1 };
         if params.num_target.as_deref().is_some_and(|targets| targets != "1") {
             return Err(ImportError::new(
                 "the model predicts several targets at once",
@@ -222,21 +254,29 @@ impl File {
             true => feature_names,
             false => (0..features).map(|i| format!("f{i}")).collect(),
         };
-        let names = said.names(own_names)?;
+        let inputs = said.names(own_names)?;
+        let library = library(&self.version);
+        // Estimators of version 1 store their parameters; later ones store only that they are estimators.
+        let estimator = attributes.get("scikit_learn").map(|text| serde_json::from_slice(&replace_non_finite(text.as_bytes())));
+        let estimator: Option<Value> = estimator.transpose().map_err(|e| ImportError::damaged(format!("`scikit_learn`: {e}")))?;
+        let missing = said.missing.or_else(|| estimator.as_ref()?["missing"].as_f64()).filter(|missing| !missing.is_nan());
+        let numeric_column = |name: &String| {
+            let column = said.input_column(name.clone(), Type::Float64);
+            missing
+                .map(rounding_interval)
+                .into_iter()
+                .fold(column, |column, (low, high)| column.then(Change::MissingBetween(low, high)))
+        };
         let mut notes = Vec::new();
         if !parts.weights.is_empty() {
-            let columns = names.into_iter().map(|name| Column::plain(name, Type::Float64).then(Change::Fill("0".to_owned())));
-            let model = linear(task, link, &base, &parts.weights, features)?;
-            return Ok(Trained {
-                library: library(&self.version),
-                columns: columns.collect(),
-                model,
-                classes: Vec::new(),
-                notes,
-            });
+            let columns = inputs.iter().map(|name| numeric_column(name).then(Change::Fill("0".to_owned()))).collect();
+            // `gblinear` adds the first class's base score to every class, even if the file has one for each.
+            let model = linear(task, link, &vec![base[0]; outputs], &parts.weights, features)?;
+            return Ok(Trained { library, inputs, columns, model, classes: Vec::new(), notes });
         }
-        if let (true, Some(rounds)) = (attributes.contains_key("scikit_learn"), best_rounds(&attributes)) {
-            let end = parts.iteration_indptr.get(rounds).copied().unwrap_or(parts.trees.len());
+        parts.check_tree_count()?;
+        if let (Some(estimator), Some(rounds)) = (&estimator, best_rounds(&attributes)) {
+            let end = parts.count_trees_of(rounds, outputs, estimator);
             if end < parts.trees.len() {
                 notes.push(format!(
                     "early stopping found {rounds} rounds best: later trees are left out, as `predict` of XGBoost does"
@@ -244,30 +284,69 @@ impl File {
                 parts.trees.truncate(end);
             }
         }
-        let encodings = parts.cats.take().map(|cats| cats.enc).unwrap_or_default();
-        let is_category = |feature: usize| feature_types.get(feature).is_some_and(|ty| ty == "c");
-        let mut columns = Vec::with_capacity(features);
-        let mut slots = vec![None; features];
-        for (j, name) in names.into_iter().enumerate() {
-            if !is_category(j) {
-                columns.push(Column::plain(name, Type::Float64));
+        let sets = parts.trees.iter().map(Nodes::category_sets).collect::<Result<Vec<_>, _>>()?;
+        // XGBoost compares category codes with `missing` too.
+        let missing_code = missing.filter(|missing| f64::from(*missing as u32) == *missing).map(|missing| missing as u32);
+        let mut codes = vec![BTreeSet::new(); features];
+        for (tree, sets) in parts.trees.iter().zip(&sets) {
+            for (node, set) in sets {
+                if let Some(codes) = tree.split_indices.get(*node).and_then(|feature| codes.get_mut(*feature as usize)) {
+                    codes.extend(set.iter().copied().chain(missing_code));
+                }
+            }
+        }
+        let encodings = parts.cats.as_ref().map_or(&[][..], |cats| cats.enc.as_slice());
+        let (mut columns, mut categories, mut spare_codes) = (Vec::new(), Vec::new(), DENSE_CODES);
+        for (j, name) in inputs.iter().enumerate() {
+            if feature_types.get(j).is_none_or(|ty| ty != "c") {
+                columns.push(numeric_column(name));
+                categories.push(None);
                 continue;
             }
-            let categories = Slots::of(&name, j, said, encodings.get(j), &parts.trees)?;
-            columns.push(categories.column(name));
-            slots[j] = Some(categories);
+            let stored = encodings.get(j).filter(|encoding| !encoding.values.is_empty());
+            let list = match (said.category_list(name), stored) {
+                (Some(given), _) => given,
+                (None, Some(encoding)) => encoding.category_list(name)?,
+                (None, None) => CategoryList::from_codes(&codes[j], &mut spare_codes),
+            };
+            columns.push(Column { is_pandas_category: stored.is_some(), ..categorical_column(name, &list) });
+            categories.push(Some(list));
         }
-        let trees = parts.trees.iter().enumerate().map(|(i, nodes)| {
-            let factor = factors.as_ref().and_then(|factors| factors.get(i)).copied().unwrap_or(1.0);
+        let trees = parts.trees.iter().zip(&sets).enumerate().map(|(i, (nodes, sets))| {
+            let factor = match &factors {
+                Some(factors) => *factors.get(i).ok_or_else(|| ImportError::damaged(format!("tree {i} has no weight")))?,
+                None => 1.0,
+            };
             let output = if outputs == 1 { 0 } else { parts.tree_info.get(i).copied().unwrap_or(i % outputs) };
-            if output >= outputs {
-                return Err(ImportError::damaged(format!("tree {i} is of class {output}, and there are {outputs}")));
-            }
-            Ok((output, nodes.tree(factor, &slots)?))
+            Ok((output, nodes.tree(factor, sets, &categories, missing_code)?))
         });
-        let trees = nodes::in_turn(trees.collect::<Result<_, _>>()?, outputs);
+        let trees = nodes::in_turn(trees.collect::<Result<_, ImportError>>()?, outputs)?;
         let model = Model::Trees(TreeModel { task, link, base, trees, single: true });
-        Ok(Trained { library: library(&self.version), columns, model, classes: Vec::new(), notes })
+        Ok(Trained { library, inputs, columns, model, classes: Vec::new(), notes })
+    }
+}
+
+impl Parts {
+    fn parameter(&self, name: &str) -> Option<usize> {
+        self.gbtree_model_param.get(name)?.as_str()?.parse().ok()
+    }
+
+    fn check_tree_count(&self) -> Result<(), ImportError> {
+        match self.parameter("num_trees").filter(|count| *count != self.trees.len()) {
+            Some(count) => Err(ImportError::damaged(format!("it has {} of its {count} trees", self.trees.len()))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the number of trees in the first `rounds` rounds.
+    fn count_trees_of(&self, rounds: usize, outputs: usize, estimator: &Value) -> usize {
+        if !self.iteration_indptr.is_empty() {
+            return self.iteration_indptr.get(rounds).copied().unwrap_or(self.trees.len());
+        }
+        // Version 1 does not list where rounds begin, and before 1.6 only the estimator knows the size of a round.
+        let of_estimator = || usize::try_from(estimator["num_parallel_tree"].as_u64()?).ok();
+        let parallel_trees = self.parameter("num_parallel_tree").or_else(of_estimator).unwrap_or(1).max(1);
+        rounds.saturating_mul(outputs).saturating_mul(parallel_trees)
     }
 }
 
@@ -278,7 +357,7 @@ fn library(version: &[u32]) -> String {
 
 /// Rounds until the best one, where training stopped early.
 fn best_rounds(attributes: &BTreeMap<String, String>) -> Option<usize> {
-    Some(attributes.get("best_iteration")?.parse::<usize>().ok()? + 1)
+    attributes.get("best_iteration")?.parse::<usize>().ok()?.checked_add(1)
 }
 
 /// One number, or from version 3.1 on a list.
@@ -313,51 +392,29 @@ fn linear(task: Task, link: Link, base: &[f64], weights: &[f32], features: usize
     }
 }
 
-/// The categories of a column.
-#[derive(Clone)]
-struct Slots {
-    names: Vec<String>,
-    data_type: Type,
-    /// What a missing value is called; it is the last of the names.
-    missing: String,
-}
-
-impl Slots {
-    /// Categories as somebody says them, as the file has them, or their codes.
-    fn of(name: &str, j: usize, said: &Said, encoding: Option<&Encoding>, trees: &[Nodes]) -> Result<Self, ImportError> {
-        let own = encoding
-            .filter(|own| !own.values.is_empty() && !said.categories.contains_key(name))
-            .map(|own| own.names(name))
-            .transpose()?;
-        let (mut names, data_type) = match (said.categories.get(name), own) {
-            (Some(names), _) => (names.clone(), Type::Text),
-            (None, Some(own)) => own,
-            (None, None) => {
-                let codes = trees.iter().flat_map(|tree| tree.codes(j)).max().map_or(0, |most| most + 1);
-                ((0..codes).map(|code| code.to_string()).collect(), Type::Int(64))
-            }
-        };
-        let missing = match data_type {
-            Type::Text => {
-                let candidates = (1..).map(|i| format!("{}missing{}", "(".repeat(i), ")".repeat(i)));
-                candidates.into_iter().find(|text| !names.contains(text)).unwrap_or_default()
-            }
-            _ => i64::MIN.to_string(),
-        };
-        names.push(missing.clone());
-        Ok(Self { names, data_type, missing })
-    }
-
-    fn column(&self, name: String) -> Column {
-        Column::plain(name, self.data_type).then(Change::Fill(self.missing.clone())).then(Change::Slots(self.names.clone()))
-    }
+/// Returns a feature with a slot for each category, and a last one for missing values.
+fn categorical_column(name: &str, list: &CategoryList) -> Column {
+    let taken: BTreeSet<&String> = list.names.iter().collect();
+    let placeholder = |i: usize| match list.data_type {
+        Type::Text => format!("{}missing{}", "(".repeat(i + 1), ")".repeat(i + 1)),
+        // These integers have the same canonical text as floats.
+        _ => (i as i64 - (1 << 53)).to_string(),
+    };
+    let missing = (0..=taken.len()).map(placeholder).find(|text| !taken.contains(text)).unwrap_or_default();
+    let (data_type, mut names) = match list.data_type {
+        // Booleans have no third value, so they are read as the numbers 0 and 1.
+        Type::Bool => (Type::Float64, list.names.iter().map(|name| u8::from(name == "true").to_string()).collect()),
+        data_type => (data_type, list.names.clone()),
+    };
+    names.push(missing.clone());
+    Column::plain(name, data_type).then(Change::Fill(missing)).then(Change::Slots(names))
 }
 
 impl Encoding {
-    /// The categories by their codes.
-    fn names(&self, column: &str) -> Result<(Vec<String>, Type), ImportError> {
+    /// Returns the categories in the order of their codes.
+    fn category_list(&self, column: &str) -> Result<CategoryList, ImportError> {
         let Some(offsets) = &self.offsets else {
-            return Ok((self.values.iter().map(|x| float(*x as f64)).collect(), Type::Int(64)));
+            return Ok(CategoryList::new(self.values.iter().map(i64::to_string).collect(), Type::Int(64)));
         };
         let bytes: Vec<u8> = self.values.iter().map(|byte| *byte as u8).collect();
         if !bytes.is_ascii() {
@@ -371,24 +428,31 @@ impl Encoding {
             let own = bytes.get(ends[0]..ends[1]).and_then(|own| String::from_utf8(own.to_vec()).ok());
             own.ok_or_else(|| ImportError::damaged("the names of categories are no text"))
         };
-        Ok((offsets.windows(2).map(text).collect::<Result<_, _>>()?, Type::Text))
+        Ok(CategoryList::new(offsets.windows(2).map(text).collect::<Result<_, _>>()?, Type::Text))
     }
 }
 
 impl Nodes {
-    /// The codes that splits of a feature name.
-    fn codes(&self, feature: usize) -> impl Iterator<Item = u32> {
-        let own = self.categories_nodes.iter().enumerate();
-        own.filter(move |(_, node)| self.split_indices.get(**node) == Some(&(feature as u32)))
-            .flat_map(|(set, _)| self.set(set).iter().copied())
+    /// Returns the codes that go right, for each node with a categorical split.
+    fn category_sets(&self) -> Result<BTreeMap<usize, &[u32]>, ImportError> {
+        // Sets do not overlap, so together they cannot be larger than the file.
+        let mut unused = self.categories.len();
+        let set = |(number, node): (usize, &usize)| {
+            let (first, size) = (*self.categories_segments.get(number)?, *self.categories_sizes.get(number)?);
+            unused = unused.checked_sub(size)?;
+            Some((*node, self.categories.get(first..first.checked_add(size)?)?))
+        };
+        let sets: Option<_> = self.categories_nodes.iter().enumerate().map(set).collect();
+        sets.ok_or_else(|| ImportError::damaged("the category sets of a tree are invalid"))
     }
 
-    fn set(&self, number: usize) -> &[u32] {
-        let bounds = self.categories_segments.get(number).zip(self.categories_sizes.get(number));
-        bounds.and_then(|(first, size)| self.categories.get(*first..first + size)).unwrap_or_default()
-    }
-
-    fn tree(&self, factor: f32, slots: &[Option<Slots>]) -> Result<Tree, ImportError> {
+    fn tree(
+        &self,
+        factor: f32,
+        sets: &BTreeMap<usize, &[u32]>,
+        categories: &[Option<CategoryList>],
+        missing_code: Option<u32>,
+    ) -> Result<Tree, ImportError> {
         if self.tree_param.size_leaf_vector.as_deref().is_some_and(|size| !matches!(size, "0" | "1")) {
             return Err(ImportError::new(
                 "the leaves of the trees hold several numbers",
@@ -400,33 +464,43 @@ impl Nodes {
         if lists.iter().any(|length| *length != count) {
             return Err(ImportError::damaged("the lists of a tree differ in length"));
         }
+        let mut is_visited = vec![false; count];
         nodes::tree(0, count, |id| {
-            let outside = || ImportError::damaged(format!("a tree has no node {id}"));
-            let left = *self.left_children.get(id).ok_or_else(outside)?;
-            let cover = self.sum_hessian.get(id).copied().unwrap_or(0.0);
-            if left < 0 {
-                return Ok(Node::Leaf { value: f64::from(self.split_conditions[id] * factor), cover, rows: 0 });
+            if is_visited.get_mut(id).is_none_or(|is_visited| std::mem::replace(is_visited, true)) {
+                return Err(ImportError::damaged(format!("node {id} of a tree is absent or has two parents")));
             }
-            let feature = self.split_indices[id];
-            let mut missing_left = self.default_left[id].is_set();
-            let is_category = self.split_type.get(id) == Some(&1);
-            let rule = match (is_category, slots.get(feature as usize)) {
-                (true, Some(Some(known))) => {
-                    let right =
-                        self.categories_nodes.iter().position(|node| *node == id).map(|set| self.set(set)).unwrap_or_default();
-                    let last = known.names.len() as u32 - 1;
-                    let mut left: Vec<u32> = (0..last).filter(|code| !right.contains(code)).collect();
-                    left.extend(missing_left.then_some(last));
-                    // A category that the split does not name goes left.
-                    missing_left = true;
-                    Rule::Among(left)
+            let cover = self.sum_hessian.get(id).copied().unwrap_or(0.0);
+            let condition = self.split_conditions[id].unwrap_or(f32::NAN);
+            let Ok(left) = usize::try_from(self.left_children[id]) else {
+                return Ok(Node::Leaf { value: f64::from(condition * factor), cover, rows: 0 });
+            };
+            let (feature, right) = (self.split_indices[id], self.right_children[id] as usize);
+            let missing_left = self.default_left[id].is_set();
+            let gain = self.loss_changes.get(id).copied().flatten().unwrap_or(0.0);
+            let split = match (self.split_type.get(id) == Some(&1), categories.get(feature as usize)) {
+                (true, Some(Some(list))) => {
+                    let codes = sets.get(&id).copied().unwrap_or_default().iter().filter(|code| Some(**code) != missing_code);
+                    let mut slots: BTreeSet<u32> = codes.filter_map(|code| list.slot(*code)).collect();
+                    if !missing_left {
+                        slots.insert(list.names.len() as u32);
+                        slots.extend(missing_code.and_then(|code| list.slot(code)));
+                    }
+                    // XGBoost sends the set right and all other categories left, so the children change places.
+                    let rule = Rule::Among(slots.into_iter().collect());
+                    Split { feature, rule, missing_left: false, left: right, right: left, gain, cover }
                 }
-                (false, Some(None)) => Rule::AtMost(f64::from(self.split_conditions[id].next_down())),
+                (false, Some(None)) => Split {
+                    feature,
+                    rule: Rule::AtMost(f64::from(condition.next_down())),
+                    missing_left,
+                    left,
+                    right,
+                    gain,
+                    cover,
+                },
                 _ => return Err(ImportError::damaged(format!("column {feature} is split as what it is not"))),
             };
-            let gain = self.loss_changes.get(id).copied().flatten().unwrap_or(0.0);
-            let (left, right) = (left as usize, self.right_children[id] as usize);
-            Ok(Node::Split(Split { feature, rule, missing_left, left, right, gain, cover }))
+            Ok(Node::Split(split))
         })
     }
 }

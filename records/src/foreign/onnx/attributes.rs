@@ -7,8 +7,8 @@ use super::ImportError;
 /// A tensor whose values are known.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Constant {
-    /// Numbers, and the tensor's shape.
-    Numbers(Vec<f64>, Vec<i64>),
+    /// Numbers, the tensor's shape, and whether they are f32 numbers.
+    Numbers(Vec<f64>, Vec<i64>, bool),
     /// Texts.
     Texts(Vec<String>),
 }
@@ -29,14 +29,14 @@ impl Constant {
             // What no operation that is read here asks for.
             _ => Vec::new(),
         };
-        Ok(Constant::Numbers(numbers, tensor.dims.clone()))
+        Ok(Constant::Numbers(numbers, tensor.dims.clone(), tensor.data_type == element::FLOAT))
     }
 
     /// The numbers; none of texts.
-    pub fn numbers(&self) -> Vec<f64> {
+    pub fn numbers(&self) -> &[f64] {
         match self {
-            Constant::Numbers(numbers, _) => numbers.clone(),
-            Constant::Texts(_) => Vec::new(),
+            Constant::Numbers(numbers, ..) => numbers,
+            Constant::Texts(_) => &[],
         }
     }
 }
@@ -81,7 +81,7 @@ impl Attributes<'_> {
     /// Numbers; f64 ones stand in a tensor of their own. Also whether they are f32 numbers.
     pub fn numbers(&self, name: &str) -> Result<(Vec<f64>, bool), ImportError> {
         if let Some(tensor) = self.find(&format!("{name}_as_tensor")).and_then(|attribute| attribute.t.as_ref()) {
-            return Ok((Constant::of(tensor)?.numbers(), tensor.data_type == element::FLOAT));
+            return Ok((Constant::of(tensor)?.numbers().to_vec(), tensor.data_type == element::FLOAT));
         }
         let own = self.find(name).map_or(&[][..], |attribute| &attribute.floats);
         Ok((own.iter().map(|x| f64::from(*x)).collect(), true))
@@ -106,7 +106,11 @@ impl Attributes<'_> {
             [own] => {
                 let one = own.f.map(f64::from).or(own.i.map(|i| i as f64));
                 let many = own.floats.iter().map(|x| f64::from(*x)).chain(own.ints.iter().map(|x| *x as f64));
-                Ok(Constant::Numbers(one.into_iter().chain(many).collect(), Vec::new()))
+                Ok(Constant::Numbers(
+                    one.into_iter().chain(many).collect(),
+                    Vec::new(),
+                    own.f.is_some() || !own.floats.is_empty(),
+                ))
             }
             _ => Err(ImportError::damaged("a constant has no value")),
         }

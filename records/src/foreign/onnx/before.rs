@@ -1,99 +1,120 @@
-//! What a pipeline does to its columns before the model sees them.
+//! The preprocessing nodes of an ONNX graph: column selection, scalers, imputers and encoders.
 
-use sheaf_job::features::{Type, float};
+use sheaf_job::features::float;
 
 use crate::foreign::ImportError;
+use crate::foreign::budget::MemoryBudget;
 use crate::foreign::columns::{Change, Column};
+use crate::foreign::scaling::AffineScaling;
 use crate::onnx::proto::NodeProto;
 
 use super::attributes::{Attributes, Constant};
-use super::{Value, refused};
+use super::{Value, refused, width_mismatch};
 
-/// What a node makes of columns.
-pub fn step(node: &NodeProto, attributes: &Attributes<'_>, inputs: &[Value]) -> Result<Value, ImportError> {
-    let all = |change: &dyn Fn(usize) -> Change, columns: &[Column]| {
-        let changed = columns.iter().enumerate().map(|(j, column)| column.clone().then(change(j)));
-        Value::Columns(changed.collect())
+/// Applies a preprocessing node to its input columns.
+pub fn step(
+    node: &NodeProto,
+    attributes: &Attributes<'_>,
+    inputs: &[Value],
+    budget: &mut MemoryBudget,
+) -> Result<Value, ImportError> {
+    let mut out = Vec::new();
+    let mut push = |column: Column| {
+        budget.reserve(1, column.estimate_bytes())?;
+        out.push(column);
+        Ok::<(), ImportError>(())
+    };
+    let mut change_all = |columns: &[Column], change: &dyn Fn(usize) -> Change| {
+        columns.iter().enumerate().try_for_each(|(j, column)| push(column.clone().then(change(j))))
     };
     match (node.op_type.as_str(), inputs) {
         ("Concat" | "FeatureVectorizer", inputs) => {
-            let columns = inputs.iter().map(|input| match input {
-                Value::Columns(columns) => Ok(columns.clone()),
-                _ => Err(refused(node, "joins columns and constants, which has no meaning here")),
-            });
-            Ok(Value::Columns(columns.collect::<Result<Vec<_>, _>>()?.concat()))
+            for input in inputs {
+                let Value::Columns(columns) = input else {
+                    return Err(refused(node, "joins columns and constants, which has no meaning here"));
+                };
+                columns.iter().cloned().try_for_each(&mut push)?;
+            }
         }
         ("Gather" | "ArrayFeatureExtractor", [Value::Columns(columns), Value::Constant(places)]) => {
-            let of =
-                |place: f64| columns.get(place as usize).cloned().ok_or_else(|| ImportError::damaged("a column is not there"));
-            Ok(Value::Columns(places.numbers().into_iter().map(of).collect::<Result<_, _>>()?))
+            if node.op_type == "Gather" && attributes.int("axis", 0) == 0 {
+                return Err(refused(node, "selects rows instead of columns"));
+            }
+            for place in places.numbers() {
+                // Negative indices count from the end.
+                let at = if *place < 0.0 { place + columns.len() as f64 } else { *place };
+                let column = columns.get(at as usize).filter(|_| at >= 0.0);
+                push(column.ok_or_else(|| width_mismatch(format!("a node selects column {place}"), columns.len()))?.clone())?;
+            }
         }
         ("Scaler", [Value::Columns(columns)]) => {
             let (shifts, scales) = (attributes.numbers("offset")?.0, attributes.numbers("scale")?.0);
-            let (shifts, scales) = (spread(&shifts, columns.len())?, spread(&scales, columns.len())?);
-            Ok(all(&|j| Change::Affine(shifts[j], scales[j]), columns))
+            let (shifts, scales) = (broadcast(&shifts, columns.len())?, broadcast(&scales, columns.len())?);
+            change_all(columns, &|j| {
+                Change::Scale(AffineScaling { shift: shifts[j], factor: scales[j], divides: false, single: true })
+            })?;
         }
         ("Imputer", [Value::Columns(columns)]) => {
-            if attributes.float("replaced_value_float").is_some_and(|replaced| !replaced.is_nan()) {
+            // Without this attribute the operator replaces 0.
+            if !attributes.float("replaced_value_float").is_some_and(f64::is_nan) {
                 return Err(refused(node, "replaces values that are there"));
             }
-            let values = attributes.numbers("imputed_value_floats")?.0;
-            let values = if values.is_empty() {
-                attributes.ints("imputed_value_int64s").iter().map(|x| *x as f64).collect()
-            } else {
-                values
-            };
-            let values = spread(&values, columns.len())?;
-            Ok(all(&|j| Change::Fill(float(values[j])), columns))
+            let values = broadcast(&attributes.numbers("imputed_value_floats")?.0, columns.len())?;
+            change_all(columns, &|j| Change::Fill(float(values[j])))?;
         }
-        ("Mul" | "Add" | "Sub" | "Div", [Value::Columns(columns), Value::Constant(Constant::Numbers(numbers, _))]) => {
-            let by = spread(numbers, columns.len())?;
-            let change = |j: usize| match node.op_type.as_str() {
-                "Mul" => Change::Affine(0.0, by[j]),
-                "Div" => Change::Affine(0.0, 1.0 / by[j]),
-                "Add" => Change::Affine(-by[j], 1.0),
-                _ => Change::Affine(by[j], 1.0),
-            };
-            Ok(all(&change, columns))
+        ("Mul" | "Add" | "Sub" | "Div", [Value::Columns(columns), Value::Constant(constant)]) => {
+            let by = broadcast(constant.numbers(), columns.len())?;
+            let single = matches!(**constant, Constant::Numbers(_, _, true));
+            change_all(columns, &|j| {
+                let (shift, factor) = match node.op_type.as_str() {
+                    "Add" => (-by[j], 1.0),
+                    "Sub" => (by[j], 1.0),
+                    _ => (0.0, by[j]),
+                };
+                Change::Scale(AffineScaling { shift, factor, divides: node.op_type == "Div", single })
+            })?;
         }
         ("OneHotEncoder", [Value::Columns(columns)]) => {
-            let names = attributes.classes("cats_strings", "cats_int64s");
-            let [column] = columns.as_slice() else { return Err(refused(node, "encodes several columns at once")) };
-            let unseen = (attributes.int("zeros", 1) != 0).then_some(0.0);
-            let of = |name: String| {
-                let change = Change::Table { numbers: vec![(name, 1.0)], unseen: unseen.or(Some(0.0)), missing: Some(0.0) };
-                column.clone().then(change)
-            };
-            Ok(Value::Columns(names.into_iter().map(of).collect()))
+            let [column] = &columns[..] else { return Err(refused(node, "encodes several columns at once")) };
+            for name in attributes.classes("cats_strings", "cats_int64s") {
+                let change = Change::Table { numbers: vec![(name, 1.0)], unseen: Some(0.0), missing: Some(0.0), strict: false };
+                push(column.clone().then(change))?;
+            }
         }
         ("LabelEncoder", [Value::Columns(columns)]) => {
-            let names = match attributes.classes("keys_strings", "keys_int64s") {
-                names if names.is_empty() => attributes.numbers("keys_floats")?.0.into_iter().map(float).collect(),
-                names => names,
-            };
-            let codes: Vec<f64> = match attributes.ints("values_int64s") {
-                [] => attributes.numbers("values_floats")?.0,
-                codes => codes.iter().map(|code| *code as f64).collect(),
-            };
-            if codes.len() != names.len() || names.is_empty() {
-                return Err(refused(node, "gives texts, which has no meaning here"));
-            }
-            let unseen = attributes.float("default_float").or_else(|| Some(attributes.int("default_int64", -1) as f64));
-            let numbers: Vec<(String, f64)> = names.into_iter().zip(codes).collect();
-            Ok(all(&|_| Change::Table { numbers: numbers.clone(), unseen, missing: None }, columns))
+            let table = read_label_encoder(node, attributes)?;
+            change_all(columns, &|_| table.clone())?;
         }
-        ("Cast", [Value::Columns(columns)]) if columns.iter().all(|column| column.data_type != Type::Text) => {
-            Ok(inputs[0].clone())
-        }
-        _ => Err(refused(node, "has no meaning here")),
+        _ => return Err(refused(node, "has no meaning here")),
     }
+    Ok(Value::Columns(out.into()))
 }
 
-/// A number for each column: one for all, or one each.
-fn spread(numbers: &[f64], columns: usize) -> Result<Vec<f64>, ImportError> {
+fn read_label_encoder(node: &NodeProto, attributes: &Attributes<'_>) -> Result<Change, ImportError> {
+    let float_keys = attributes.numbers("keys_floats")?.0;
+    let names = match attributes.classes("keys_strings", "keys_int64s") {
+        names if names.is_empty() => float_keys.iter().copied().map(float).collect(),
+        names => names,
+    };
+    let (codes, unseen) = match attributes.ints("values_int64s") {
+        [] => (attributes.numbers("values_floats")?.0, attributes.float("default_float").unwrap_or(0.0)),
+        codes => (codes.iter().map(|code| *code as f64).collect(), attributes.int("default_int64", -1) as f64),
+    };
+    if codes.len() != names.len() || names.is_empty() {
+        return Err(refused(node, "gives texts, which has no meaning here"));
+    }
+    let present = |number: f64| (!number.is_nan()).then_some(number);
+    let missing = float_keys.iter().zip(&codes).find(|(key, _)| key.is_nan()).and_then(|(_, code)| present(*code));
+    let is_number_key = |at: usize| !float_keys.get(at).is_some_and(|key| key.is_nan());
+    let numbers = names.into_iter().zip(codes).enumerate().filter(|(at, _)| is_number_key(*at)).map(|(_, pair)| pair).collect();
+    Ok(Change::Table { numbers, unseen: present(unseen), missing, strict: false })
+}
+
+/// Returns a number for each column, from one for all or one for each.
+fn broadcast(numbers: &[f64], columns: usize) -> Result<Vec<f64>, ImportError> {
     match numbers {
         [all] => Ok(vec![*all; columns]),
         each if each.len() == columns => Ok(each.to_vec()),
-        _ => Err(ImportError::damaged(format!("{} numbers stand for {columns} columns", numbers.len()))),
+        _ => Err(width_mismatch(format!("a node has {} parameters", numbers.len()), columns)),
     }
 }

@@ -1,30 +1,33 @@
 //! Linear models: as operators of their own, or as a product with a matrix.
 
+use std::rc::Rc;
+
 use sheaf_learn::trees::objective::Link;
 
 use crate::foreign::ImportError;
 use crate::foreign::columns::Column;
+use crate::foreign::validation::check_output_count;
 use crate::onnx::proto::NodeProto;
 
 use super::attributes::{Attributes, Constant};
-use super::{Part, Scores, Value, refused};
+use super::{Part, Scores, Value, refused, width_mismatch};
 
 /// `LinearRegressor` and `LinearClassifier`: a row of coefficients for each output or class.
-pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column]) -> Result<Vec<Value>, ImportError> {
+pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &Rc<[Column]>) -> Result<Vec<Value>, ImportError> {
     let (all, mut intercepts) = (attributes.numbers("coefficients")?.0, attributes.numbers("intercepts")?.0);
     let classes = attributes.classes("classlabels_strings", "classlabels_ints");
     let mut coefficients: Vec<Vec<f64>> = all.chunks(columns.len().max(1)).map(<[f64]>::to_vec).collect();
     intercepts.resize(coefficients.len(), 0.0);
-    if all.is_empty() || all.len() % columns.len() != 0 {
-        return Err(ImportError::damaged(format!("{} coefficients stand for {} columns", all.len(), columns.len())));
+    if all.is_empty() || !all.len().is_multiple_of(columns.len()) {
+        return Err(width_mismatch(format!("the model has {} coefficients", all.len()), columns.len()));
     }
-    let link = match attributes.text("post_transform").as_str() {
+    check_output_count(coefficients.len())?;
+    let mut link = match attributes.text("post_transform").as_str() {
         "" | "NONE" => Link::Identity,
         "LOGISTIC" => Link::Logistic,
         "SOFTMAX" => Link::Softmax,
         _ => return Err(refused(node, "transforms its scores in a way that has no meaning here")),
     };
-    let mut link = link;
     if classes.len() == 2 {
         // Of two classes each has its own function. Of two exponentials only the difference counts.
         if let (Link::Softmax, [other, own]) = (link, coefficients.as_slice()) {
@@ -35,7 +38,8 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column
         coefficients.drain(..coefficients.len() - 1);
         intercepts.drain(..intercepts.len() - 1);
     }
-    let scores = Scores { columns: columns.to_vec(), part: Part::Linear { intercepts, coefficients }, link, classes };
+    let part = Part::Linear { intercepts, coefficients: coefficients.into() };
+    let scores = Scores { columns: Rc::clone(columns), part, link, classes: classes.into() };
     Ok(match node.op_type.as_str() {
         "LinearClassifier" => vec![Value::Beside, Value::Scores(Box::new(scores))],
         _ => vec![Value::Scores(Box::new(scores))],
@@ -46,27 +50,30 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column
 pub fn product(
     node: &NodeProto,
     attributes: &Attributes<'_>,
-    columns: &[Column],
+    columns: &Rc<[Column]>,
     weights: &Constant,
     rest: &[Value],
 ) -> Result<Vec<Value>, ImportError> {
-    let Constant::Numbers(weights, shape) = weights else { return Err(refused(node, "multiplies texts")) };
+    let Constant::Numbers(weights, shape, _) = weights else { return Err(refused(node, "multiplies texts")) };
     let is_turned = attributes.int("transB", 0) != 0;
     let outputs = weights.len() / columns.len().max(1);
     if weights.len() != outputs * columns.len()
         || outputs == 0
         || shape.len() > 2
-        || attributes.float("alpha").is_some_and(|a| a != 1.0)
+        || attributes.int("transA", 0) != 0
+        || ["alpha", "beta"].iter().any(|factor| attributes.float(factor).is_some_and(|factor| factor != 1.0))
     {
         return Err(refused(node, "is no product of the columns with a matrix"));
     }
+    check_output_count(outputs)?;
     let at = |j: usize, output: usize| if is_turned { output * columns.len() + j } else { j * outputs + output };
     let coefficients = (0..outputs).map(|output| (0..columns.len()).map(|j| weights[at(j, output)]).collect()).collect();
     let part = Part::Linear { intercepts: vec![0.0; outputs], coefficients };
-    let scores = Scores { columns: columns.to_vec(), part, link: Link::Identity, classes: Vec::new() };
+    let scores = Scores { columns: Rc::clone(columns), part, link: Link::Identity, classes: Rc::from([]) };
     let scores = match rest {
-        [Value::Constant(intercepts)] => scores.plus(&intercepts.numbers())?,
-        _ => scores,
+        [Value::Constant(intercepts)] => scores.plus(intercepts.numbers())?,
+        [] => scores,
+        _ => return Err(refused(node, "adds something other than constant intercepts")),
     };
     Ok(vec![Value::Scores(Box::new(scores))])
 }

@@ -1,16 +1,22 @@
 //! Trees: `TreeEnsembleRegressor` and `TreeEnsembleClassifier` of `ai.onnx.ml`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
 
 use sheaf_learn::trees::objective::Link;
 
 use crate::foreign::ImportError;
+use crate::foreign::budget::MemoryBudget;
 use crate::foreign::columns::Column;
 use crate::foreign::nodes::{self, Node, Rule, Split};
+use crate::foreign::validation::check_output_count;
 use crate::onnx::proto::NodeProto;
 
 use super::attributes::Attributes;
-use super::{Part, Scores, Value, refused};
+use super::{Part, Scores, Value, refused, width_mismatch};
+
+/// The approximate size of a node of an imported tree.
+const NODE_BYTES: usize = 64;
 
 /// A list of whole numbers, as long as there are nodes.
 fn list<'a>(attributes: &'a Attributes<'_>, name: &str, length: usize) -> Result<&'a [i64], ImportError> {
@@ -22,7 +28,12 @@ fn list<'a>(attributes: &'a Attributes<'_>, name: &str, length: usize) -> Result
     }
 }
 
-pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column]) -> Result<Vec<Value>, ImportError> {
+pub fn operator(
+    node: &NodeProto,
+    attributes: &Attributes<'_>,
+    columns: &Rc<[Column]>,
+    budget: &mut MemoryBudget,
+) -> Result<Vec<Value>, ImportError> {
     let is_classifier = node.op_type == "TreeEnsembleClassifier";
     let kind = if is_classifier { "class" } else { "target" };
     let classes = attributes.classes("classlabels_strings", "classlabels_int64s");
@@ -51,6 +62,7 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column
     } else {
         attributes.int("n_targets", 1) as usize
     };
+    check_output_count(outputs)?;
     let link = match attributes.text("post_transform").as_str() {
         "" | "NONE" if of_two => Link::Probability,
         "" | "NONE" => Link::Identity,
@@ -59,12 +71,14 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column
         _ => return Err(refused(node, "transforms its scores in a way that has no meaning here")),
     };
     let mut values: HashMap<(i64, i64, usize), f64> = HashMap::new();
+    let mut outputs_of_tree: HashMap<i64, BTreeSet<usize>> = HashMap::new();
     for (i, weight) in weights.iter().enumerate() {
         let output = match (of_two, leaf_outputs[i]) {
             (true, 0) if both => continue,
             (true, _) => 0,
             (false, output) => output as usize,
         };
+        outputs_of_tree.entry(leaf_trees[i]).or_default().insert(output);
         *values.entry((leaf_trees[i], leaf_nodes[i], output)).or_default() += weight;
     }
     let mut places: HashMap<(i64, i64), usize> = HashMap::with_capacity(count);
@@ -79,11 +93,13 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column
         "AVERAGE" => 1.0 / roots.len().max(1) as f64,
         _ => return Err(refused(node, "takes the least or the greatest leaf of its trees, which has no place here")),
     };
-    let mut trees = Vec::with_capacity(roots.len() * outputs);
+    let mut trees = Vec::new();
     for (owner, (root, nodes)) in &roots {
         let child =
             |id: i64| places.get(&(*owner, id)).copied().ok_or_else(|| ImportError::damaged(format!("a tree has no node {id}")));
-        for output in 0..outputs {
+        // A tree of a forest adds to all classes, and a boosted tree to one.
+        for output in outputs_of_tree.remove(owner).unwrap_or_default() {
+            budget.reserve(*nodes, NODE_BYTES)?;
             let of = |at: usize| {
                 let cover = hits.get(at).copied().unwrap_or(0.0);
                 let (yes, no) = (|| child(lower[at]), || child(upper[at]));
@@ -108,7 +124,9 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column
                 };
                 let missing_yes = missing.get(at) == Some(&1);
                 let (left, right) = if is_yes { (yes()?, no()?) } else { (no()?, yes()?) };
-                let feature = u32::try_from(features[at]).unwrap_or(u32::MAX);
+                let feature = u32::try_from(features[at]).ok().filter(|feature| (*feature as usize) < columns.len());
+                let feature =
+                    feature.ok_or_else(|| width_mismatch(format!("a tree splits on feature {}", features[at]), columns.len()))?;
                 let rule = Rule::AtMost(most);
                 Ok(Node::Split(Split { feature, rule, missing_left: missing_yes == is_yes, left, right, gain: 0.0, cover }))
             };
@@ -119,7 +137,7 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &[Column
     if base.len() != outputs {
         base = vec![base.last().copied().unwrap_or(0.0); outputs];
     }
-    let part = Part::Trees { base, trees: nodes::in_turn(trees, outputs), single };
-    let scores = Value::Scores(Box::new(Scores { columns: columns.to_vec(), part, link, classes }));
+    let part = Part::Trees { base, trees: nodes::in_turn(trees, outputs)?.into(), single };
+    let scores = Value::Scores(Box::new(Scores { columns: Rc::clone(columns), part, link, classes: classes.into() }));
     Ok(if is_classifier { vec![Value::Beside, scores] } else { vec![scores] })
 }

@@ -1,0 +1,33 @@
+//! A memory budget for formats in which a small file can describe a huge model, such as an ONNX graph that concatenates a
+//! tensor with itself again and again.
+
+use super::ImportError;
+
+/// What every file may allocate.
+const BASE_BYTES: usize = 256 << 20;
+/// What a file may allocate for each of its bytes.
+const BYTES_PER_FILE_BYTE: usize = 64;
+
+/// The bytes that an import may still allocate. Memory that is freed is not given back, so this also bounds the time.
+pub struct MemoryBudget {
+    remaining: usize,
+}
+
+impl MemoryBudget {
+    /// Creates the budget of a file with this content.
+    pub fn for_file(bytes: &[u8]) -> Self {
+        Self { remaining: bytes.len().saturating_mul(BYTES_PER_FILE_BYTE).saturating_add(BASE_BYTES) }
+    }
+
+    /// Accounts for `count` items of `bytes` each, before they are allocated.
+    ///
+    /// # Errors
+    /// The budget is exhausted.
+    pub fn reserve(&mut self, count: usize, bytes: usize) -> Result<(), ImportError> {
+        self.remaining = self.remaining.checked_sub(count.saturating_mul(bytes)).ok_or_else(|| {
+            let message = format!("the model needs more than {BYTES_PER_FILE_BYTE} times the size of its file in memory");
+            ImportError::new(message, "the file is probably damaged; export the model again")
+        })?;
+        Ok(())
+    }
+}

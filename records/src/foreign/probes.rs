@@ -1,0 +1,75 @@
+//! The values of each input column at which an imported model changes its prediction. The Python package builds probe rows
+//! from them, and compares the import's predictions for these rows with those of the original object.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use sheaf_job::features::Type;
+use sheaf_learn::model::Model;
+
+use super::columns::{Change, Column};
+
+/// The largest number of thresholds that are listed for one column.
+const MAX_THRESHOLDS: usize = 256;
+
+/// The values of one input column that are worth testing.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct ProbeValues {
+    /// The canonical texts of its categories. Those that stand for codes come first, in the order of the codes.
+    pub categories: Vec<String>,
+    /// Whether the library takes the column as a pandas categorical with these categories.
+    pub is_pandas_category: bool,
+    /// Split thresholds in the unit of the column, ascending. If there are many, they are an evenly spaced sample.
+    pub thresholds: Vec<f64>,
+    /// The values that a scaler maps to −1, 0 and 1.
+    pub typical: Vec<f64>,
+}
+
+/// Collects the probe values of each input column. Scalers in front of trees have been folded into their thresholds.
+pub(super) fn collect(columns: &[Column], model: &Model) -> BTreeMap<String, ProbeValues> {
+    let mut thresholds = vec![Vec::new(); columns.len()];
+    if let Model::Trees(model) = model {
+        for tree in &model.trees {
+            tree.feature
+                .iter()
+                .zip(&tree.threshold)
+                .for_each(|(feature, threshold)| thresholds[*feature as usize].push(*threshold));
+        }
+    }
+    let mut out: BTreeMap<String, ProbeValues> = BTreeMap::new();
+    let mut listed = BTreeSet::new();
+    for (column, thresholds) in columns.iter().zip(thresholds) {
+        let values = out.entry(column.input.clone()).or_default();
+        values.is_pandas_category |= column.is_pandas_category;
+        let names: Vec<&String> = match column.changes.as_slice() {
+            // The fill value is the slot of missing values, which rows do not hold.
+            [Change::Fill(missing), Change::Slots(names)] => names.iter().filter(|name| *name != missing).collect(),
+            [Change::Slots(names)] => names.iter().collect(),
+            [Change::Table { numbers, .. }, ..] => numbers.iter().map(|(name, _)| name).collect(),
+            _ => Vec::new(),
+        };
+        values.categories.extend(names.into_iter().filter(|name| listed.insert((&column.input, *name))).cloned());
+        let is_encoded = |change: &Change| matches!(change, Change::Slots(_) | Change::Table { .. } | Change::MissingIndicator);
+        if column.data_type == Type::Float64 && !column.changes.iter().any(is_encoded) {
+            values.thresholds.extend(thresholds);
+            if column.changes.iter().any(|change| matches!(change, Change::Scale(_))) {
+                values.typical.extend([-1.0, 0.0, 1.0].map(|scaled| unscale(column, scaled)).iter().filter(|x| x.is_finite()));
+            }
+        }
+    }
+    for values in out.values_mut() {
+        values.thresholds.sort_by(f64::total_cmp);
+        values.thresholds.dedup();
+        let step = values.thresholds.len().div_ceil(MAX_THRESHOLDS).max(1);
+        values.thresholds = values.thresholds.iter().copied().step_by(step).collect();
+    }
+    out
+}
+
+/// Returns the input that the column's scalers map to `scaled`.
+fn unscale(column: &Column, scaled: f64) -> f64 {
+    column.changes.iter().rev().fold(scaled, |x, change| match change {
+        Change::Scale(scaling) => x / scaling.multiplier() + scaling.shift,
+        _ => x,
+    })
+}

@@ -1,0 +1,214 @@
+//! scikit-learn models in the JSON form that `sheaf.import_model` writes (`python/sheaf/_sklearn_export.py`).
+//!
+//! scikit-learn has no file format of its own, and ONNX loses the precision of f64, some link functions, categorical splits
+//! and the direction of missing values. This form keeps them. It only passes from the Python package to the program, and is
+//! never stored. The last step of a pipeline may be a model of XGBoost or LightGBM, which is embedded as text.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::Value;
+use sheaf_job::features::Type;
+use sheaf_learn::model::{LinearModel, Model, SoftmaxModel, Task};
+use sheaf_learn::trees::model::TreeModel;
+use sheaf_learn::trees::objective::Link;
+use sheaf_learn::trees::tree::Tree;
+
+use super::budget::MemoryBudget;
+use super::categories::canonical_text;
+use super::columns::{Change, Column};
+use super::nodes::{self, Node, Rule, Split};
+use super::scaling::AffineScaling;
+use super::validation::{check_feature_count, check_output_count};
+use super::{Format, ImportError, Said, Trained, lightgbm, xgboost};
+
+pub const JSON: Format = Format {
+    name: "scikit-learn objects through `sheaf.import_model`",
+    is: |bytes| bytes.starts_with(b"{\"sheaf_sklearn\""),
+    read,
+};
+
+/// The version of the form that this program reads.
+const VERSION: u32 = 1;
+
+#[derive(Deserialize)]
+struct FileHeader {
+    sheaf_sklearn: u32,
+}
+
+#[derive(Deserialize)]
+struct PipelineFile {
+    library: String,
+    /// The input columns. Those without a type are numbers, unless an embedded model names their categories.
+    inputs: Vec<(String, Option<Type>)>,
+    features: Vec<FeatureSpec>,
+    model: ModelSpec,
+}
+
+#[derive(Deserialize)]
+struct FeatureSpec {
+    input: usize,
+    suffix: Option<String>,
+    steps: Vec<StepSpec>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum StepSpec {
+    Fill(Value),
+    MissingValue(f64),
+    MissingIndicator,
+    Scale { shift: f64, factor: f64, divides: bool },
+    Table { numbers: Vec<(Value, f64)>, unseen: Option<f64>, missing: Option<f64>, strict: bool },
+    Slots(Vec<Value>),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ModelSpec {
+    Linear { task: Task, intercepts: Vec<f64>, coefficients: Vec<Vec<f64>> },
+    Trees { task: Task, link: Link, base: Vec<f64>, float32_inputs: bool, trees: Vec<TreeSpec> },
+    Xgboost { text: String, missing: Option<String> },
+    Lightgbm { text: String },
+}
+
+/// A tree with one entry for each node in each list. Node 0 is the root, and a leaf has no left child.
+#[derive(Deserialize)]
+struct TreeSpec {
+    left: Vec<i64>,
+    right: Vec<i64>,
+    feature: Vec<u32>,
+    threshold: Vec<f64>,
+    missing_left: Vec<bool>,
+    gain: Vec<f64>,
+    cover: Vec<f64>,
+    rows: Vec<u64>,
+    /// The slots that go left, for each node that splits on categories.
+    categories: BTreeMap<usize, Vec<u32>>,
+    /// The values of the nodes for each output that the tree adds to.
+    values: BTreeMap<usize, Vec<f64>>,
+}
+
+fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
+    let FileHeader { sheaf_sklearn: version } = serde_json::from_slice(bytes).map_err(ImportError::damaged)?;
+    if version != VERSION {
+        let message =
+            format!("the Python package wrote version {version} of the scikit-learn form, but this program reads {VERSION}");
+        return Err(ImportError::new(message, "use the same release of the package and the program"));
+    }
+    let file: PipelineFile = serde_json::from_slice(bytes).map_err(ImportError::damaged)?;
+    check_feature_count(file.inputs.len())?;
+    check_feature_count(file.features.len())?;
+    let mut budget = MemoryBudget::for_file(bytes);
+    let inputs = said.names(file.inputs.iter().map(|(name, _)| name.clone()).collect())?;
+    let mut columns = Vec::with_capacity(file.features.len());
+    for FeatureSpec { input, suffix, steps } in file.features {
+        let name = inputs.get(input).ok_or_else(|| ImportError::damaged(format!("there is no input {input}")))?;
+        let start = said.input_column(name.clone(), file.inputs[input].1.unwrap_or(Type::Float64));
+        budget.reserve(1, start.estimate_bytes())?;
+        columns.push(Column { suffix, ..steps.into_iter().map(StepSpec::into_change).fold(start, Column::then) });
+    }
+    let (model, notes) = match file.model {
+        ModelSpec::Linear { task, intercepts, coefficients } => (build_linear(task, intercepts, coefficients)?, Vec::new()),
+        ModelSpec::Trees { task, link, base, float32_inputs, trees } => {
+            if !matches!(task, Task::Regression | Task::Binary | Task::Multiclass) {
+                return Err(ImportError::damaged(format!("trees cannot have the task {}", task.name())));
+            }
+            for column in columns.iter_mut().filter(|column| float32_inputs && !column.is_categorical()) {
+                column.changes.push(Change::Scale(AffineScaling::CAST_TO_F32));
+            }
+            let trees = build_trees(&trees, check_output_count(base.len())?, &mut budget)?;
+            (Model::Trees(TreeModel { task, link, base, trees, single: false }), Vec::new())
+        }
+        ModelSpec::Xgboost { text, missing } => {
+            // JSON has no infinity, which XGBoost allows as `missing`.
+            let missing = missing.map(|text| text.parse()).transpose().map_err(ImportError::damaged)?;
+            let inner = (xgboost::JSON.read)(text.as_bytes(), &Said { missing, ..Said::default() })?;
+            append_preprocessing(&mut columns, inner.columns)?;
+            (inner.model, inner.notes)
+        }
+        ModelSpec::Lightgbm { text } => {
+            let inner = (lightgbm::TEXT.read)(text.as_bytes(), &Said::default())?;
+            append_preprocessing(&mut columns, inner.columns)?;
+            (inner.model, inner.notes)
+        }
+    };
+    Ok(Trained { library: file.library, inputs, columns, model, classes: Vec::new(), notes })
+}
+
+impl StepSpec {
+    fn into_change(self) -> Change {
+        match self {
+            Self::Fill(value) => Change::Fill(canonical_text(&value)),
+            Self::MissingValue(value) if value == 0.0 => Change::MissingBetween(-0.0, 0.0),
+            Self::MissingValue(value) => Change::MissingBetween(value, value),
+            Self::MissingIndicator => Change::MissingIndicator,
+            Self::Scale { shift, factor, divides } => Change::Scale(AffineScaling { shift, factor, divides, single: false }),
+            Self::Table { numbers, unseen, missing, strict } => {
+                let numbers = numbers.iter().map(|(category, number)| (canonical_text(category), *number)).collect();
+                Change::Table { numbers, unseen, missing, strict }
+            }
+            Self::Slots(categories) => Change::Slots(categories.iter().map(canonical_text).collect()),
+        }
+    }
+}
+
+/// Appends what an embedded model does to its own columns to the features of the pipeline in front of it.
+fn append_preprocessing(columns: &mut [Column], inner: Vec<Column>) -> Result<(), ImportError> {
+    if columns.len() != inner.len() {
+        return Err(ImportError::damaged(format!("the pipeline gives {} features to a model of {}", columns.len(), inner.len())));
+    }
+    for (column, inner) in columns.iter_mut().zip(inner) {
+        if column.changes.is_empty() {
+            (column.data_type, column.is_pandas_category) = (inner.data_type, inner.is_pandas_category);
+        }
+        column.changes.extend(inner.changes);
+    }
+    Ok(())
+}
+
+fn build_linear(task: Task, intercepts: Vec<f64>, mut coefficients: Vec<Vec<f64>>) -> Result<Model, ImportError> {
+    check_output_count(intercepts.len())?;
+    match (task, intercepts.len(), coefficients.len()) {
+        (Task::Regression | Task::Binary, 1, 1) => {
+            Ok(Model::Linear(LinearModel { task, intercept: intercepts[0], coefficients: coefficients.remove(0) }))
+        }
+        (Task::Multiclass, ..) => Ok(Model::Softmax(SoftmaxModel { intercepts, coefficients })),
+        _ => Err(ImportError::damaged(format!("the coefficients do not fit the task {}", task.name()))),
+    }
+}
+
+fn build_trees(specs: &[TreeSpec], outputs: usize, budget: &mut MemoryBudget) -> Result<Vec<Tree>, ImportError> {
+    let mut trees = Vec::new();
+    for spec in specs {
+        for (output, values) in &spec.values {
+            trees.push((*output, spec.build(values, budget)?));
+        }
+    }
+    nodes::in_turn(trees, outputs)
+}
+
+impl TreeSpec {
+    fn build(&self, values: &[f64], budget: &mut MemoryBudget) -> Result<Tree, ImportError> {
+        let count = values.len();
+        let structure = [self.left.len(), self.right.len(), self.feature.len(), self.threshold.len(), self.missing_left.len()];
+        if structure != [count; 5] || [self.gain.len(), self.cover.len(), self.rows.len()] != [count; 3] {
+            return Err(ImportError::damaged("the lists of a tree differ in length"));
+        }
+        nodes::tree(0, count, |id| {
+            let cover = *self.cover.get(id).ok_or_else(|| ImportError::damaged(format!("a tree has no node {id}")))?;
+            let Ok(left) = usize::try_from(self.left[id]) else {
+                return Ok(Node::Leaf { value: values[id], cover, rows: self.rows[id] });
+            };
+            let rule = match self.categories.get(&id) {
+                Some(slots) => {
+                    budget.reserve(slots.len(), size_of::<u32>())?;
+                    Rule::Among(slots.clone())
+                }
+                None => Rule::AtMost(self.threshold[id]),
+            };
+            let (feature, missing_left, gain) = (self.feature[id], self.missing_left[id], self.gain[id]);
+            Ok(Node::Split(Split { feature, rule, missing_left, left, right: self.right[id] as usize, gain, cover }))
+        })
+    }
+}

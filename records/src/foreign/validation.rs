@@ -1,0 +1,86 @@
+//! Limits and checks that every imported model must pass, whatever its format, so that it can be stored and scored.
+
+use sheaf_learn::model::Model;
+use sheaf_learn::shard::Schema;
+use sheaf_learn::trees::model::TreeModel;
+
+use super::ImportError;
+use super::columns::{Change, Column};
+
+/// The largest number of features or input columns.
+const MAX_FEATURES: usize = 100_000;
+/// The largest number of classes.
+const MAX_OUTPUTS: usize = 65_536;
+
+/// Checks a number of features before anything is allocated for them.
+///
+/// # Errors
+/// It is 0 or above the limit.
+pub fn check_feature_count(count: usize) -> Result<usize, ImportError> {
+    check_count(count, MAX_FEATURES, "features")
+}
+
+/// Checks a number of scores for each row before anything is allocated for them.
+///
+/// # Errors
+/// It is 0 or above the limit.
+pub fn check_output_count(count: usize) -> Result<usize, ImportError> {
+    check_count(count, MAX_OUTPUTS, "outputs")
+}
+
+fn check_count(count: usize, limit: usize, what: &str) -> Result<usize, ImportError> {
+    if (1..=limit).contains(&count) {
+        return Ok(count);
+    }
+    let hint = format!("models with 1 to {limit} {what} can be imported; if the number is wrong, the file is damaged");
+    Err(ImportError::new(format!("the model has {count} {what}"), hint))
+}
+
+/// Checks that trees fit their features and hold only numbers that can be stored.
+///
+/// # Errors
+/// They do not.
+pub fn check_trees(model: &TreeModel, columns: &[Column]) -> Result<(), ImportError> {
+    if !model.base.iter().all(|base| base.is_finite()) {
+        return Err(ImportError::damaged("the base score is not finite"));
+    }
+    for (number, tree) in model.trees.iter().enumerate() {
+        let damaged = |what: String| Err(ImportError::damaged(format!("tree {number} {what}")));
+        for ((feature, categorical), slots) in tree.feature.iter().zip(&tree.categorical).zip(&tree.slots) {
+            match columns.get(*feature as usize) {
+                None => return damaged(format!("splits on feature {feature}, but the model has {} features", columns.len())),
+                Some(column) if column.is_categorical() != *categorical => {
+                    return damaged(format!("has a split that does not match the type of column `{}`", column.input));
+                }
+                Some(column) if !are_valid_slots(slots, column) => {
+                    return damaged(format!("has an invalid set of categories of column `{}`", column.input));
+                }
+                Some(_) => {}
+            }
+        }
+        if !tree.is_sound(columns.len()) {
+            return damaged("is not a binary tree".to_owned());
+        }
+        if !tree.threshold.iter().chain(&tree.value).all(|number| number.is_finite()) {
+            return damaged("has a threshold or leaf value that is not finite".to_owned());
+        }
+    }
+    Ok(())
+}
+
+fn are_valid_slots(slots: &[u32], column: &Column) -> bool {
+    let count = if let Some(Change::Slots(names)) = column.changes.last() { names.len() } else { 0 };
+    slots.is_sorted() && slots.last().is_none_or(|last| (*last as usize) < count)
+}
+
+/// Checks that the coefficients of a linear model are finite, also on the scale of the input columns.
+///
+/// # Errors
+/// They are not.
+pub fn check_coefficients(model: &Model, schema: &Schema) -> Result<(), ImportError> {
+    let Some((intercept, coefficients)) = model.kind().raw_coefficients(schema) else { return Ok(()) };
+    match intercept.iter().chain(coefficients.values()).all(|number| number.is_finite()) {
+        true => Ok(()),
+        false => Err(ImportError::damaged("a coefficient is not finite")),
+    }
+}
