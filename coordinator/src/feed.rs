@@ -84,15 +84,16 @@ impl Feed {
         }
     }
 
-    /// Ends the feed of a job that ended under an earlier leader. Its last log line gets the time at which it did.
-    pub fn restore_end(&self, ended: v1::JobEnded, time_ms: u64) {
+    /// Ends the feed of a job that ended under an earlier leader. Its last log line is the `stored` one, or else
+    /// a new one with the time at which the job ended.
+    pub fn restore_end(&self, ended: v1::JobEnded, stored: Option<v1::LogLine>, time_ms: u64) {
         let mut state = self.lock();
         if state.ended {
             return;
         }
         let event = Event::Ended(ended);
-        if let Some(line) = derived(&event, None) {
-            state.line(v1::LogLine { time_ms, ..line }, true);
+        if let Some(line) = stored.or_else(|| Some(v1::LogLine { time_ms, ..derived(&event, None)? })) {
+            state.line(line, true);
         }
         state.ended = true;
         state.keep(event);

@@ -110,10 +110,10 @@ impl JobService for Jobs {
             let mut lines = joblog::load(&self.context, &job).await.map_err(internal)?;
             // The end is told below, whether or not it was stored in time.
             let end = format!("job {}", state_name(&record.state));
-            let stored_ms = lines.pop_if(|line| line.text.starts_with(&end)).map(|line| line.time_ms);
+            let stored = lines.pop_if(|line| line.text.starts_with(&end));
             let ended = self.ended(&record).await?;
             feed.restore(lines);
-            feed.restore_end(ended, stored_ms.or(record.ended.map(|at| at.0)).unwrap_or_default());
+            feed.restore_end(ended, stored, record.ended.map_or(0, |at| at.0));
         }
         let (lines, stream) = mpsc::channel(64);
         let follow = request.follow.then(|| self.context.closing.clone());
