@@ -190,7 +190,7 @@ pub struct Joined {
 fn source(facts: &Facts) -> String {
     let (path, said, usual) = (scalar(&facts.path), json!(facts.csv), json!(CsvOptions::default()));
     let own = said.as_object().into_iter().flatten().filter(|(key, value)| usual.get(key) != Some(value));
-    let own: Vec<String> = own.map(|(key, value)| format!("{}: {}", scalar(key), value.to_string().replace('$', "$$"))).collect();
+    let own: Vec<String> = own.map(|(key, value)| format!("{}: {value}", scalar(key))).collect();
     if own.is_empty() { path } else { format!("{{path: {path}, csv: {{{}}}}}", own.join(", ")) }
 }
 

@@ -288,7 +288,7 @@ impl Planner<'_> {
         }
         if self.frame.features().next().is_none() && self.errors.is_empty() {
             let error = JobError::at("features", "no feature column is left");
-            errors.push(error.hint("columns with a role are never features; see `sheaf plan` for each column's role"));
+            errors.push(error.hint("columns with a role are never features; remove one from `columns.ignore` or `columns.key`, and encode free text with tf_idf"));
         }
         self.errors.append(&mut errors);
     }
