@@ -26,11 +26,22 @@ use sheaf_dataflow::unary;
 /// Time after which others get their turn.
 const TURN: Duration = Duration::from_millis(50);
 
+/// A plan gets a wrapper at least every so many operators. Starting and polling a plan recurse through all of them, on
+/// threads of Ballista's whose stack size is fixed, so each wrapper makes sure that enough stack is left.
+const OPERATORS_PER_WRAPPER: usize = 16;
+/// The stack that the operators down to the next wrapper can count on, in bytes.
+const STACK_RESERVE: usize = 1 << 20;
+/// The size of an additional stack segment, in bytes.
+const STACK_SEGMENT: usize = 8 << 20;
+
 /// A writer's plan that stops with a token: at its sources, its joins and its end.
 pub(super) fn polite(writer: Arc<dyn ExecutionPlan>, token: &CancellationToken) -> Result<Arc<dyn ExecutionPlan>> {
     let around = |input| Arc::new(PoliteExec { input, token: token.clone() }) as Arc<dyn ExecutionPlan>;
-    let wrapped = writer.transform_up(|node| {
+    let mut operators = 0_usize;
+    let mut wrap = |node: Arc<dyn ExecutionPlan>| {
+        operators += 1;
         let wanted = node.children().is_empty()
+            || operators.is_multiple_of(OPERATORS_PER_WRAPPER)
             || node.is::<CrossJoinExec>()
             || node.is::<NestedLoopJoinExec>()
             || node.is::<HashJoinExec>()
@@ -39,9 +50,11 @@ pub(super) fn polite(writer: Arc<dyn ExecutionPlan>, token: &CancellationToken) 
             true => Transformed::yes(around(node)),
             false => Transformed::no(node),
         })
-    })?;
-    let writer = wrapped.data;
-    let ends: Vec<_> = writer.children().into_iter().map(|end| around(Arc::clone(end))).collect();
+    };
+    let mut ends = Vec::new();
+    for end in writer.children() {
+        ends.push(around(Arc::clone(end).transform_up(&mut wrap)?.data));
+    }
     writer.replace_children(ends, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }
 
@@ -76,7 +89,7 @@ impl ExecutionPlan for PoliteExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let input = self.input.execute(partition, context)?;
+        let input = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || self.input.execute(partition, context))?;
         Ok(Box::pin(Turns { input, token: self.token.clone(), since: Instant::now() }))
     }
 }
@@ -101,7 +114,7 @@ impl Stream for Turns {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let polled = this.input.poll_next_unpin(context);
+        let polled = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || this.input.poll_next_unpin(context));
         if polled.is_pending() {
             this.since = Instant::now();
         }

@@ -127,8 +127,16 @@ fn wait<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failur
     wait_on(2, future)
 }
 
+/// The stack size of runtime threads. Ballista serializes query plans recursively, with up to 50 KiB per operator in a debug
+/// build. Only the pages that are used take memory.
+const THREAD_STACK_BYTES: usize = 128 << 20;
+
 fn wait_on<T>(threads: usize, future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_stack_size(THREAD_STACK_BYTES)
+        .enable_all()
+        .build();
     let runtime = runtime.map_err(|e| Failure::new(Exit::Failed, format!("start the runtime: {e}")))?;
     let result = runtime.block_on(future);
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));

@@ -11,6 +11,9 @@ use super::message;
 
 /// Steps of a plan, views and WITH parts inlined.
 const MAX_NODES: usize = 4_000;
+/// Joins, subqueries, aggregates, windows and sorts above each other. The optimizer cannot merge them, and planning,
+/// serializing and running a plan all take stack for each.
+const MAX_HEIGHT: usize = 400;
 /// Columns of one step.
 const MAX_COLUMNS: usize = 20_000;
 /// Columns of all steps.
@@ -30,6 +33,14 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     check_size(plan, path)?;
     let mut scales = Scales::default();
     plan.visit_with_subqueries(&mut scales).map_err(failed)?;
+    if let Some(height) = scales.heights.pop().filter(|height| *height > MAX_HEIGHT) {
+        let what = format!(
+            "the query stacks {height} joins, subqueries, aggregates, windows and sorts, at most {MAX_HEIGHT} are allowed"
+        );
+        return Err(
+            JobError::at(path, what).hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs")
+        );
+    }
     let Heaviest { depth, terms, all } = scales.heaviest;
     let remedy = "compute parts of it in a job of their own, which writes them";
     if depth > MAX_DEPTH {
@@ -88,6 +99,8 @@ struct Heaviest {
 struct Scales {
     /// Weights of the columns of each node that is done and whose parent is not.
     done: Vec<Vec<Weight>>,
+    /// Heights of the same nodes, as [`MAX_HEIGHT`] counts them.
+    heights: Vec<usize>,
     /// How many were done when each open node was met.
     open: Vec<usize>,
     heaviest: Heaviest,
@@ -102,9 +115,15 @@ impl<'n> TreeNodeVisitor<'n> for Scales {
     }
 
     fn f_up(&mut self, node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
-        let below = self.done.split_off(self.open.pop().unwrap_or_default());
+        let first = self.open.pop().unwrap_or_default();
+        let below = self.done.split_off(first);
+        // Each subquery becomes a join below this node.
+        let subqueries = below.len().saturating_sub(node.inputs().len());
+        let merges = matches!(node, LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_));
+        let highest = self.heights.drain(first..).max();
+        self.heights.push(highest.map_or(0, |highest| highest + subqueries + usize::from(!merges)));
         // Those of subqueries came first; they are read as one value.
-        let inputs = &below[below.len().saturating_sub(node.inputs().len())..];
+        let inputs = &below[subqueries..];
         let joined: Vec<Weight> = inputs.iter().flatten().copied().collect();
         let schema = joined_schema(node)?;
         let exprs = node.expressions();
