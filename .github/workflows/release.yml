@@ -29,7 +29,7 @@ jobs:
       - name: Try it where nothing else is
         run: |
           python -m venv "$RUNNER_TEMP/env"
-          "$RUNNER_TEMP/env/bin/pip" install dist/*.whl
+          "$RUNNER_TEMP/env/bin/pip" install dist/sheaf_ml-*.whl
           cd "$RUNNER_TEMP"
           env/bin/sheaf demo card-fraud --rows 100000
           env/bin/python -c "import sheaf; print(sheaf.sql('SELECT 6 * 7 AS answer'))"

@@ -27,7 +27,7 @@ from ._program import (
 from ._questions import Profile, profile, sql
 
 try:
-    __version__ = metadata.version("sheaf")
+    __version__ = metadata.version("sheaf-ml")
 except metadata.PackageNotFoundError:  # In the repository.
     __version__ = "0"
 

@@ -11,6 +11,7 @@ import tempfile
 import threading
 from collections.abc import Iterable, Mapping
 from pathlib import Path
+from typing import Any
 
 from ._program import SheafError, program
 
@@ -51,6 +52,10 @@ class Session(Cluster):
 
     def __repr__(self) -> str:
         return f"<sheaf cluster on this machine, {'running' if self._process else 'not started'}>"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Worker processes cannot be pickled, so an unpickled object uses the session of its own process."""
+        return session, ()
 
     def __enter__(self) -> Session:
         return self

@@ -1,267 +1,486 @@
-"""What the estimators share: scikit-learn's manners around jobs."""
+"""The scikit-learn interface of the learners. `fit` runs a job, and the other methods score with its model."""
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Mapping, Sequence
+import copy
+import uuid
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, ClassVar
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.parquet as pq
 
-from ._frames import to_table
+from ._artifact import linear_terms
+from ._cluster import session
+from ._inputs import SPARSE_COLUMN, Array, FeatureLayout, FeatureMatrix, read_matrix, read_target, read_weights
 from ._job import Job, Run
-from ._model import Model
+from ._model import EmbeddedModel, Model
+from ._parameters import Parameterized
+from ._program import InvalidJob
+from ._sklearn import ClusterMixin, NotFittedError
+from ._yaml import literal
 
-_TARGET, _WEIGHT = "target", "sample_weight"
+_LINEAR = ("linear_regression", "logistic_regression")
+_FORESTS = ("decision_tree", "extra_trees", "random_forest")
+
+_DENSE_DEFAULTS = {"l2": 0, "standardization": True, "tolerance": 1e-9}
+"""The defaults of the linear learners for dense columns. A sparse `X` must give the same model as a dense one."""
+
+_VALIDATION_FRACTION = 0.1
+"""The fraction of the rows that early stopping holds out if there is no `eval_set`."""
+
+_DEFAULT_CLUSTERS = 8
 
 
-class Estimator:
-    """A learner with `fit` and `predict`. Parameters that are `None` are left to the program.
+class InvalidFit(InvalidJob, ValueError):
+    """The program rejected the parameters or the data of an estimator. scikit-learn expects a `ValueError`."""
 
-    `features` are steps as a job file has them, such as `[{"one_hot": "*"}]`. Fits share the session's cluster.
+
+@dataclass(frozen=True)
+class _Samples:
+    """The validated arguments of `fit`, or its `eval_set`."""
+
+    matrix: FeatureMatrix
+    target: Array | None = None
+    weights: Array | None = None
+
+
+class Estimator(Parameterized):
+    """A learner with `fit` and `predict`. Parameters that are `None` take the program's default.
+
+    `features` are feature steps as in a job file, such as `[{"one_hot": "*"}]`. All fits share the session's cluster.
     """
 
     algorithm: ClassVar[str]
-    """Its name in job files."""
+    """The name of the learner in job files."""
 
     says_task: ClassVar[bool]
-    """Whether it has to be told what to learn."""
+    """Whether the learner has a `task` parameter."""
 
     kind: ClassVar[str | None] = None
+
+    _takes_text: ClassVar[bool]
+    _takes_missing: ClassVar[bool]
 
     model_: Model
     run_: Run
 
-    @classmethod
-    def _names(cls) -> list[str]:
-        return [name for name in inspect.signature(cls).parameters if name != "self"]
-
-    def get_params(self, deep: bool = True) -> dict[str, Any]:
-        """Parameters by name."""
-        return {name: getattr(self, name) for name in self._names()}
-
-    def set_params(self, **params: Any) -> Any:
-        """Changes parameters."""
-        known = self._names()
-        for name, value in params.items():
-            if name not in known:
-                raise ValueError(f"{type(self).__name__} has no parameter {name!r}; it has {', '.join(known)}")
-            setattr(self, name, value)
-        return self
-
-    def __repr__(self) -> str:
-        said = [f"{name}={value!r}" for name, value in self.get_params().items() if value is not None]
-        return f"{type(self).__name__}({', '.join(said)})"
-
     def __sklearn_is_fitted__(self) -> bool:
-        return hasattr(self, "model_")
+        return "model_" in vars(self)
 
     def __sklearn_tags__(self) -> Any:
-        from sklearn.utils import (  # type: ignore[import-untyped,import-not-found,unused-ignore]
-            ClassifierTags,
-            RegressorTags,
-            Tags,
-            TargetTags,
-        )
+        from sklearn.utils import ClassifierTags, InputTags, RegressorTags, Tags, TargetTags
 
+        has_steps = bool(getattr(self, "features", None))
         return Tags(
             estimator_type=self.kind,
             target_tags=TargetTags(required=self.kind in ("classifier", "regressor")),
             classifier_tags=ClassifierTags() if self.kind == "classifier" else None,
             regressor_tags=RegressorTags() if self.kind == "regressor" else None,
+            input_tags=InputTags(sparse=True, allow_nan=self._takes_missing or has_steps),
         )
 
     @property
     def _estimator_type(self) -> str | None:
-        """What scikit-learn before 1.6 asks for."""
+        """The estimator type for scikit-learn before version 1.6."""
         return self.kind
 
-    def _fit(self, X: Any, roles: Mapping[str, Any], task: str | None, positive: Any = None) -> None:
-        table = to_table(X, "X")
-        self.n_features_in_ = table.num_columns
-        if hasattr(X, "columns"):
-            self.feature_names_in_ = np.asarray(table.column_names, dtype=object)
-        columns: dict[str, Any] = {}
-        for role, (name, values) in roles.items():
-            while name in table.column_names:
-                name += "_"
-            if len(values) != table.num_rows:
-                raise ValueError(f"X has {table.num_rows} rows, and the {role} has {len(values)}")
-            table = table.append_column(name, pa.array(values))
-            columns[role] = name
-        if positive is not None:
-            columns["positive"] = positive
-        params = {name: value for name, value in self.get_params().items() if value is not None and name != "features"}
-        if task:
-            params["task"] = task
-        sections: dict[str, Any] = {"columns": columns, "train": {"algorithm": self.algorithm, **params}}
-        steps = getattr(self, "features", None)
-        if steps:
-            sections["features"] = steps
-        with Job({"name": self.algorithm}, tables={"rows": table}, **sections) as job:
-            self.run_ = job.run(quiet=True)
-        self.model_ = self.run_.model
+    def __getstate__(self) -> dict[str, Any]:
+        """Embeds the model, so that the pickle does not depend on the local store."""
+        state = dict(vars(self))
+        if "model_" in state:
+            state["model_"] = EmbeddedModel(self.model_._exported())
+            state["run_"] = copy.copy(self.run_)
+            state["run_"]._model = state["model_"]
+        return state
 
-    def _scores(self, X: Any, explain: bool | int = False) -> pa.Table:
-        if not hasattr(self, "model_"):
-            raise _not_fitted(f"this {type(self).__name__} is not fitted yet: call fit() first")
-        table = to_table(X, "X")
-        if table.num_columns != self.n_features_in_ and not hasattr(X, "columns"):
-            name = type(self).__name__
-            raise ValueError(
-                f"X has {table.num_columns} features, but {name} is expecting {self.n_features_in_} features"
-            )
-        return self.model_.scores(table, explain=explain)
+    def _check_fitted(self) -> None:
+        if not self.__sklearn_is_fitted__():
+            raise NotFittedError(f"this {type(self).__name__} is not fitted yet; call fit() first")
+
+    def _read_samples(self, X: Any, y: Any, sample_weight: Any) -> _Samples:
+        owner, matrix = type(self).__name__, read_matrix(X)
+        rows = matrix.shape[0]
+        if rows == 0:
+            raise ValueError(f"X has 0 samples, but {owner} needs at least 1")
+        target = read_target(y, rows, owner) if self.kind in ("classifier", "regressor") else None
+        return _Samples(matrix, target, read_weights(sample_weight, rows))
+
+    def _read_eval_set(self, eval_set: Any) -> _Samples | None:
+        if eval_set is None:
+            return None
+        pairs = eval_set if isinstance(eval_set, list) else [eval_set]
+        if len(pairs) != 1 or not isinstance(pairs[0], (tuple, list)) or len(pairs[0]) != 2:
+            raise ValueError("eval_set must hold exactly one validation set: eval_set=[(X_valid, y_valid)]")
+        return self._read_samples(pairs[0][0], pairs[0][1], None)
+
+    def _fit(self, train: _Samples, valid: _Samples | None, params: dict[str, Any], positive: Any = None) -> None:
+        """Runs the training job. `params` are resolved parameters, and include the feature steps and the seed."""
+        steps = params.pop("features", None)
+        layout = FeatureLayout.infer(
+            train.matrix,
+            takes_sparse=self.algorithm in _LINEAR,
+            takes_missing=self._takes_missing,
+            has_steps=bool(steps),
+        )
+        if layout.is_sparse:
+            steps = [{"sparse_vector": {"columns": SPARSE_COLUMN, "size": len(layout.names)}}]
+            params = _DENSE_DEFAULTS | params
+        elif layout.categories and not steps and not self._takes_text:
+            steps = [{"one_hot": "*"}]
+
+        target, weight, segment = (_unused_name(name, layout) for name in ("target", "sample_weight", "segment"))
+        columns = {
+            "target": None if train.target is None else target,
+            "weight": None if train.weights is None else weight,
+            "positive": literal(positive),
+            "categorical": [literal(name) for name, kind in layout.categories.items() if kind == pa.int64()] or None,
+        }
+        split: dict[str, Any] | None = None
+        if valid is not None:
+            split = {"by": "column", "column": segment}
+        elif params.get("early_stopping"):
+            by = "stratified" if self.kind == "classifier" else "random"
+            split = {"by": by, "test": 0, "validation": _VALIDATION_FRACTION}
+        sections = {
+            "seed": params.get("seed") if "seed" in self._names() else params.pop("seed", None),
+            "columns": _without_none(columns),
+            "split": split,
+            "features": steps or None,
+            "train": {"algorithm": self.algorithm, **params},
+        }
+
+        def blocks() -> Iterator[pa.Table]:
+            for name, samples in _without_none({"train": train, "validation": valid}).items():
+                rows = samples.matrix.shape[0]
+                weights = np.ones(rows) if samples.weights is None else samples.weights
+                roles = {
+                    target: samples.target,
+                    weight: None if train.weights is None else weights,
+                    segment: None if valid is None else np.full(rows, name),
+                }
+                yield from _with_columns(layout.blocks(samples.matrix, type(self).__name__), _without_none(roles))
+
+        self.run_ = self._run(blocks(), _without_none(sections))
+        self.model_, self._layout = self.run_.model, layout
+        self.n_features_in_ = len(layout.names)
+        self.n_iter_ = int(self.run_.result["training"]["iterations"])
+        vars(self).pop("feature_names_in_", None)
+        if layout.has_names:
+            self.feature_names_in_ = np.asarray(layout.names, dtype=object)
+
+    def _run(self, blocks: Iterator[pa.Table], sections: Mapping[str, Any]) -> Run:
+        file = session().scratch() / f"rows-{uuid.uuid4().hex[:8]}.parquet"
+        try:
+            _write_blocks(blocks, file)
+            job = Job({"name": self.algorithm}, tables={"rows": file}, **sections)
+            job._caller = f"{type(self).__name__}(...)"
+            return job.run(quiet=True).wait(quiet=True)
+        except InvalidJob as error:
+            raise InvalidFit(str(error).replace(str(file), "X")) from None
+        finally:
+            file.unlink(missing_ok=True)
+
+    def _scores(self, X: Any, margins: bool = False) -> pa.Table:
+        self._check_fitted()
+        blocks = self._layout.blocks(read_matrix(X), type(self).__name__)
+        scored = pa.concat_tables([self.model_.scores(block, margins=margins) for block in blocks])
+        if scored.column(0).null_count:
+            row = scored.column(0).is_null().index(True).as_py()
+            raise ValueError(f"row {row} of X has a NaN that no step in `features` imputes, so it has no prediction")
+        return scored
+
+    def _linear_terms(self, attribute: str) -> tuple[list[str], Array, Array]:
+        """Returns the names of the terms, the coefficients with one row for each score, and the intercepts."""
+        if self.algorithm not in _LINEAR:
+            raise AttributeError(f"{type(self).__name__} has no {attribute}; only linear models have one")
+        self._check_fitted()
+        terms = linear_terms(self.model_._artifact)
+        coefficients, intercepts = np.asarray(terms.coefficients), np.asarray(terms.intercepts)
+        if terms.is_sparse:
+            return self._layout.names if self._layout.is_sparse else terms.names, coefficients, intercepts
+        names = self._layout.names if sorted(terms.names) == sorted(self._layout.names) else sorted(terms.names)
+        position = {name: at for at, name in enumerate(terms.names)}
+        return names, coefficients[:, [position[name] for name in names]], intercepts
 
     @property
-    def coef_(self) -> np.ndarray[Any, Any]:
-        """Coefficients of a linear model, by the names in `model_.coefficients`."""
-        coefficients = self.model_.coefficients
-        if not coefficients:
-            raise AttributeError(f"{type(self).__name__} has no coefficients")
-        names = list(getattr(self, "feature_names_in_", [f"x{at}" for at in range(self.n_features_in_)]))
-        known = all(name in coefficients for name in names) and len(names) == len(coefficients)
-        return np.asarray([coefficients[name] for name in (names if known else coefficients)])
+    def coef_(self) -> Array:
+        """The coefficients of a linear model: `(n_features,)`, or `(n_classes, n_features)` from three classes on."""
+        coefficients = self._linear_terms("coef_")[1]
+        return np.asarray(coefficients[0] if len(coefficients) == 1 else coefficients)
 
     @property
-    def intercept_(self) -> float:
-        """The intercept of a linear model."""
-        found = self.model_.record.get("intercept")
-        if found is None:
-            raise AttributeError(f"{type(self).__name__} has no intercept")
-        return float(found)
+    def coef_names_(self) -> Array:
+        """The term of each coefficient: the columns of `X`, or what the feature steps made of them."""
+        return np.asarray(self._linear_terms("coef_names_")[0], dtype=object)
+
+    @property
+    def intercept_(self) -> Any:
+        """The intercept of a linear model: a float, or `(n_classes,)` for three or more classes."""
+        intercepts = self._linear_terms("intercept_")[2]
+        return float(intercepts[0]) if len(intercepts) == 1 else intercepts
+
+    @property
+    def feature_importances_(self) -> Array:
+        """The fraction of the total split gain that each column of `X` accounts for."""
+        if self.algorithm not in (*_FORESTS, "gradient_boosting"):
+            raise AttributeError(f"{type(self).__name__} has no feature_importances_; only supervised trees have them")
+        self._check_fitted()
+        gains = {name: one["gain"] for name, one in self.model_.record["importances"].items()}
+        derived = sorted(set(gains) - set(self._layout.names))
+        if derived:
+            raise AttributeError(f"the feature {derived[0]!r} is not a column of X; use model_.importances instead")
+        values = np.asarray([gains.get(name, 0.0) for name in self._layout.names])
+        return np.asarray(values / values.sum()) if values.any() else values
 
 
 class Classifier(Estimator):
-    """Learns classes."""
+    """A learner that predicts classes."""
 
     kind = "classifier"
-    classes_: np.ndarray[Any, Any]
+    classes_: Array
 
-    def fit(self, X: Any, y: Any, sample_weight: Any = None) -> Any:
-        """Learns the classes `y` of the rows `X`."""
-        values = _column(y, "y")
-        self.classes_, codes = np.unique(values, return_inverse=True)
-        if self.classes_.dtype.kind == "f" and not (self.classes_ == np.floor(self.classes_)).all():
-            raise ValueError(
-                "Unknown label type: continuous. y has numbers that are no classes; a regressor learns these"
-            )
-        if len(self.classes_) < 2:
-            raise ValueError(f"y needs at least two classes, but it has only {self.classes_.tolist()}")
-        two = len(self.classes_) == 2
-        task = None
+    def fit(self, X: Any, y: Any, sample_weight: Any = None, eval_set: Any = None) -> Any:
+        """Fits the classes `y`. `eval_set=[(X_valid, y_valid)]` is used for early stopping and validation metrics."""
+        params = self._resolve_params()
+        train, valid = self._read_samples(X, y, sample_weight), self._read_eval_set(eval_set)
+        classes = _find_classes(train)
+        labels = _portable_labels(classes)
         if self.says_task:
-            task = "binary" if two else "multiclass"
-        # Classes travel by their numbers, so that every type of label is one.
-        roles = {"target": (_TARGET, codes.reshape(-1).astype(np.int64)), **_weights(sample_weight)}
-        self._fit(X, roles, task)
+            params["task"] = "binary" if len(classes) == 2 else "multiclass"
+        if isinstance(params.get("class_weight"), Mapping):
+            params["class_weight"] = _weights_by_label(params["class_weight"], classes, labels)
+
+        def relabel(samples: _Samples) -> _Samples:
+            assert samples.target is not None
+            unknown = ~np.isin(samples.target, classes)
+            if unknown.any():
+                raise ValueError(f"eval_set has the class {samples.target[unknown].tolist()[0]!r}, which is not in y")
+            return _Samples(samples.matrix, labels[np.searchsorted(classes, samples.target)], samples.weights)
+
+        positive = labels.tolist()[1] if len(classes) == 2 else None
+        self._fit(relabel(train), valid and relabel(valid), params, positive)
+        self.classes_, self._labels = classes, labels
         return self
 
-    def predict_proba(self, X: Any) -> np.ndarray[Any, Any]:
-        """The probability of every class, in the order of `classes_`."""
-        scored = self._scores(X)
-        if len(self.classes_) == 2:
-            positive = scored["probability"].to_numpy()
-            return np.column_stack([1 - positive, positive])
-        return np.column_stack([scored[f"probability_{at}"].to_numpy() for at in range(len(self.classes_))])
+    def _by_class(self, scored: pa.Table, prefix: str) -> Array:
+        return np.column_stack([_numbers(scored, f"{prefix}_{_label_text(one)}") for one in self._labels.tolist()])
 
-    def predict(self, X: Any) -> np.ndarray[Any, Any]:
-        """The likeliest class of every row."""
-        scored = self._scores(X)["prediction"].to_numpy()
-        return np.asarray(self.classes_[scored.astype(np.int64)])
+    def predict_proba(self, X: Any) -> Array:
+        """Returns the probability of each class, in the order of `classes_`."""
+        scored = self._scores(X)
+        if len(self.classes_) > 2:
+            return self._by_class(scored, "probability")
+        positive = _numbers(scored, "probability")
+        return np.column_stack([1 - positive, positive])
+
+    def predict_log_proba(self, X: Any) -> Array:
+        """Returns the logarithm of `predict_proba`."""
+        with np.errstate(divide="ignore"):
+            return np.asarray(np.log(self.predict_proba(X)))
+
+    def decision_function(self, X: Any) -> Array:
+        """Returns the raw scores: `(n_samples,)` for two classes, where positive favours `classes_[1]`.
+
+        For more classes the shape is `(n_samples, n_classes)`. The scores are logits, except for single trees and
+        forests, which average probabilities and return those, less 0.5 for two classes.
+        """
+        if self.algorithm in _FORESTS:
+            probabilities = self.predict_proba(X)
+            return probabilities[:, 1] - 0.5 if len(self.classes_) == 2 else probabilities
+        scored = self._scores(X, margins=True)
+        return _numbers(scored, "margin") if len(self.classes_) == 2 else self._by_class(scored, "margin")
+
+    def predict(self, X: Any) -> Array:
+        """Returns the most probable class of each row. A tie goes to the first class, as in scikit-learn."""
+        scores = self.decision_function(X)
+        return np.asarray(self.classes_[(scores > 0).astype(np.intp) if scores.ndim == 1 else scores.argmax(axis=1)])
 
     def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:
-        """The share of rows whose class is right."""
-        return float(np.average(self.predict(X) == _column(y, "y"), weights=sample_weight))
+        """Returns the accuracy."""
+        predicted = self.predict(X)
+        return float(np.average(predicted == read_target(y, len(predicted), "score"), weights=sample_weight))
 
 
 class Regressor(Estimator):
-    """Learns numbers."""
+    """A learner that predicts numbers."""
 
     kind = "regressor"
 
-    def fit(self, X: Any, y: Any, sample_weight: Any = None) -> Any:
-        """Learns the numbers `y` of the rows `X`."""
-        values = _column(y, "y").astype(np.float64)
-        self._fit(X, {"target": (_TARGET, values), **_weights(sample_weight)}, "regression" if self.says_task else None)
+    def fit(self, X: Any, y: Any, sample_weight: Any = None, eval_set: Any = None) -> Any:
+        """Fits the numbers `y`. `eval_set=[(X_valid, y_valid)]` is used for early stopping and validation metrics."""
+        params = self._resolve_params() | ({"task": "regression"} if self.says_task else {})
+        train, valid = self._read_samples(X, y, sample_weight), self._read_eval_set(eval_set)
+
+        def as_floats(samples: _Samples) -> _Samples:
+            return _Samples(samples.matrix, np.asarray(samples.target, dtype=np.float64), samples.weights)
+
+        self._fit(as_floats(train), valid and as_floats(valid), params)
         return self
 
-    def predict(self, X: Any) -> np.ndarray[Any, Any]:
-        """The number of every row."""
-        return np.asarray(self._scores(X)["prediction"].to_numpy())
+    def predict(self, X: Any) -> Array:
+        """Returns the prediction for each row."""
+        return _numbers(self._scores(X), "prediction")
 
     def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:
-        """The coefficient of determination, R²."""
-        truth, weights = _column(y, "y").astype(np.float64), sample_weight
-        mean = np.average(truth, weights=weights)
-        rest = np.average((truth - self.predict(X)) ** 2, weights=weights)
-        whole = np.average((truth - mean) ** 2, weights=weights)
+        """Returns the coefficient of determination, R²."""
+        predicted = self.predict(X)
+        truth = read_target(y, len(predicted), "score").astype(np.float64)
+        mean = np.average(truth, weights=sample_weight)
+        rest = np.average((truth - predicted) ** 2, weights=sample_weight)
+        whole = np.average((truth - mean) ** 2, weights=sample_weight)
         return float(1 - rest / whole) if whole > 0 else float(rest == 0)
 
 
-class Clusterer(Estimator):
-    """Finds clusters."""
+class Clusterer(ClusterMixin, Estimator):
+    """A learner that finds clusters."""
 
     kind = "clusterer"
 
     def fit(self, X: Any, y: Any = None, sample_weight: Any = None) -> Any:
-        """Finds clusters among the rows `X`."""
-        self._fit(X, _weights(sample_weight), None)
+        """Finds clusters among the rows of `X`."""
+        params = self._resolve_params()
+        train = self._read_samples(X, None, sample_weight)
+        if "k" not in params:
+            params["k"] = train.matrix.count_distinct_rows(limit=_DEFAULT_CLUSTERS)
+        if isinstance(params["k"], int) and train.matrix.shape[0] < params["k"]:
+            raise ValueError(f"X has too few rows for {params['k']} clusters: n_samples={train.matrix.shape[0]}")
+        self._fit(train, None, params)
         self.labels_ = self.predict(X)
+        self.inertia_ = float(self.run_.metrics["train"]["sse"])
         return self
 
-    def predict(self, X: Any) -> np.ndarray[Any, Any]:
-        """The cluster of every row."""
-        return np.asarray(self._scores(X)["cluster"].to_numpy())
+    @property
+    def cluster_centers_(self) -> Array:
+        """The centres, `(n_clusters, n_features)`. If steps changed the columns, these are sorted by name."""
+        self._check_fitted()
+        centres = self.model_.record["centres"]
+        names = self._layout.names if sorted(centres[0]) == sorted(self._layout.names) else sorted(centres[0])
+        return np.asarray([[centre[name] for name in names] for centre in centres])
 
-    def fit_predict(self, X: Any, y: Any = None, sample_weight: Any = None) -> np.ndarray[Any, Any]:
-        """The clusters of the rows that they are found among."""
+    def predict(self, X: Any) -> Array:
+        """Returns the cluster of each row."""
+        return _numbers(self._scores(X), "cluster")
+
+    def fit_predict(self, X: Any, y: Any = None, sample_weight: Any = None) -> Array:
+        """Fits the model and returns the cluster of each row."""
         return np.asarray(self.fit(X, sample_weight=sample_weight).labels_)
 
 
 class OutlierDetector(Estimator):
-    """Finds rows that are unlike the others."""
+    """A learner that finds anomalies."""
 
     kind = "outlier_detector"
 
     def fit(self, X: Any, y: Any = None, sample_weight: Any = None) -> Any:
-        """Learns what rows are like."""
-        self._fit(X, _weights(sample_weight), None)
+        """Fits the model. Rows are sampled uniformly, so all values of `sample_weight` must be equal."""
+        params = self._resolve_params()
+        train = self._read_samples(X, None, sample_weight)
+        if train.matrix.shape[0] < 2:
+            raise ValueError(f"X has 1 sample, but {type(self).__name__} needs at least 2")
+        if train.weights is not None and (train.weights != train.weights[0]).any():
+            raise ValueError(f"{type(self).__name__} does not support an unequal sample_weight; resample X instead")
+        self._fit(_Samples(train.matrix), None, params)
         return self
 
-    def score_samples(self, X: Any) -> np.ndarray[Any, Any]:
-        """The lower, the more anomalous."""
-        return np.asarray(-self._scores(X)["prediction"].to_numpy())
+    @property
+    def offset_(self) -> float:
+        """The value of `score_samples` below which a row is an anomaly: -0.5, unless `contamination` is set."""
+        self._check_fitted()
+        threshold = self.model_._artifact["model"]["isolation"].get("threshold")
+        return -0.5 if threshold is None else -float(threshold)
 
-    def predict(self, X: Any) -> np.ndarray[Any, Any]:
-        """-1 for anomalies, 1 for the others: by `contamination`, else by a score above one half."""
-        scored = self._scores(X)
-        named = "anomaly" in scored.column_names
-        found = scored["anomaly"].to_numpy(zero_copy_only=False) if named else scored["prediction"].to_numpy() > 0.5
-        return np.where(found.astype(bool), -1, 1)
+    def score_samples(self, X: Any) -> Array:
+        """Returns the negated anomaly score: the lower it is, the more anomalous the row."""
+        return -_numbers(self._scores(X), "prediction")
 
+    def decision_function(self, X: Any) -> Array:
+        """Returns `score_samples` minus `offset_`, which is negative for anomalies."""
+        return self.score_samples(X) - self.offset_
 
-def _column(values: Any, what: str) -> np.ndarray[Any, Any]:
-    array = np.asarray(values)
-    if array.ndim == 2 and array.shape[1] == 1:
-        array = array[:, 0]
-    if array.ndim != 1:
-        raise ValueError(f"{what} is to have one value a row, but it has the shape {array.shape}")
-    missing = [value is None or value != value for value in array] if array.dtype.kind in "Of" else []
-    if any(missing):
-        raise ValueError(f"{what} has no value in row {missing.index(True)}")
-    return array
+    def predict(self, X: Any) -> Array:
+        """Returns -1 for anomalies and 1 for the other rows."""
+        return np.where(self.decision_function(X) < 0, -1, 1)
 
-
-def _weights(weights: Any) -> dict[str, tuple[str, Sequence[float]]]:
-    return {} if weights is None else {"weight": (_WEIGHT, np.asarray(weights, dtype=np.float64))}  # type: ignore[dict-item]
+    def fit_predict(self, X: Any, y: Any = None, sample_weight: Any = None) -> Array:
+        """Fits the model and returns `predict(X)`."""
+        return np.asarray(self.fit(X, sample_weight=sample_weight).predict(X))
 
 
-def _not_fitted(message: str) -> Exception:
-    try:
-        from sklearn.exceptions import NotFittedError  # type: ignore[import-untyped,import-not-found,unused-ignore]
-    except ImportError:
-        return ValueError(message)
-    error: Exception = NotFittedError(message)
-    return error
+def _without_none(values: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def _numbers(scored: pa.Table, column: str) -> Array:
+    """Returns a column as a writable array."""
+    return np.array(scored[column].to_numpy())
+
+
+def _unused_name(name: str, layout: FeatureLayout) -> str:
+    while name in layout.names:
+        name += "_"
+    return name
+
+
+def _with_columns(blocks: Iterator[pa.Table], columns: Mapping[str, Array]) -> Iterator[pa.Table]:
+    start = 0
+    for block in blocks:
+        for name, values in columns.items():
+            block = block.append_column(name, pa.array(values[start : start + block.num_rows]))
+        start += block.num_rows
+        yield block
+
+
+def _write_blocks(blocks: Iterator[pa.Table], file: Path) -> None:
+    first = next(blocks)
+    with pq.ParquetWriter(file, first.schema) as writer:
+        writer.write_table(first)
+        for block in blocks:
+            try:
+                writer.write_table(block.cast(first.schema))
+            except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+                raise ValueError(f"the columns of eval_set must have the types that they have in X: {error}") from None
+
+
+def _find_classes(train: _Samples) -> Array:
+    assert train.target is not None
+    classes: Array = np.unique(train.target)
+    if any(isinstance(label, float) and not label.is_integer() for label in classes.tolist()):
+        raise ValueError("Unknown label type: continuous. y holds fractions, which are not classes; use a regressor")
+    weighted = classes if train.weights is None else np.unique(train.target[train.weights > 0])
+    if len(weighted) < 2:
+        raise ValueError(f"y needs at least two classes with a positive weight, but has one class: {weighted.tolist()}")
+    return classes
+
+
+def _portable_labels(classes: Array) -> Array:
+    """Returns the labels that the model is trained on, in the order of `classes`.
+
+    They are the classes themselves where a job can hold them, so that a published model predicts the same labels as
+    the estimator. Other classes, such as dates, are numbered.
+    """
+    values = classes.tolist()
+    if all(isinstance(value, str) for value in values):
+        return classes.astype(object)
+    if all(isinstance(value, bool) for value in values):
+        return classes.astype(bool)
+    if classes.dtype.kind in "iufO" and all(isinstance(value, (int, float)) and abs(value) < 2**63 for value in values):
+        return classes.astype(np.int64)
+    return np.arange(len(classes))
+
+
+def _label_text(label: Any) -> str:
+    return str(label).lower() if isinstance(label, bool) else str(label)
+
+
+def _weights_by_label(weights: Mapping[Any, Any], classes: Array, labels: Array) -> dict[str, Any]:
+    """Rewrites the keys of `class_weight` to the names that the model has for the classes."""
+    names = [_label_text(label) for label in labels.tolist()]
+    known = dict(zip(map(_label_text, classes.tolist()), names, strict=True)) | dict(zip(classes, names, strict=True))
+    for key in weights:
+        if key not in known:
+            raise ValueError(f"class_weight has the key {key!r}, but the classes of y are {classes.tolist()}")
+    return {known[key]: weight for key, weight in weights.items()}

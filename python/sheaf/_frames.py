@@ -8,32 +8,77 @@ from typing import IO, Any
 import pyarrow as pa
 
 
-def to_table(frame: Any, what: str = "the frame") -> pa.Table:
-    """Any frame as an Arrow table; a pandas index is left out.
+def to_table(frame: Any, what: str = "the frame", *, index: bool | Callable[[str], bool] = True) -> pa.Table:
+    """Converts any frame to an Arrow table.
 
-    Takes pandas, polars, Arrow, whatever speaks Arrow's C stream, mappings of columns, lists of rows, and arrays of
-    two dimensions, whose columns are then `x0`, `x1` and so on.
+    Accepts pandas, polars, Arrow, any object with an Arrow C stream, a mapping of columns, a list of row mappings, and
+    a 2-D array, whose columns are named `x0`, `x1` and so on. The named levels of a pandas index become columns, unless
+    `index` is false or is a function that rejects their name.
     """
     if isinstance(frame, pa.Table):
         table = frame
     elif isinstance(frame, pa.RecordBatch):
         table = pa.Table.from_batches([frame])
-    elif _is_pandas(frame):
-        if getattr(frame, "ndim", 2) == 1:
-            frame = frame.to_frame()
-        frame = _text_names(frame)
-        _told_apart(list(frame.columns), what)
-        table = pa.Table.from_pandas(frame, preserve_index=False).replace_schema_metadata(None)
+    elif is_pandas(frame):
+        table = _from_pandas(frame, what, index)
     elif hasattr(frame, "__arrow_c_stream__"):
         table = pa.table(frame)
     elif isinstance(frame, Mapping):
         table = pa.table(dict(frame))
     elif isinstance(frame, (list, tuple)) and frame and isinstance(frame[0], Mapping):
-        table = pa.Table.from_pylist(list(frame))
+        names = dict.fromkeys(name for row in frame for name in row)
+        table = pa.table({name: [row.get(name) for row in frame] for name in names})
     else:
         table = _of_array(frame, what)
     _told_apart(table.column_names, what)
     return table
+
+
+def _from_pandas(frame: Any, what: str, index: bool | Callable[[str], bool]) -> pa.Table:
+    frame = _text_names(frame.to_frame() if frame.ndim == 1 else frame)
+    _told_apart(list(frame.columns), what)
+    levels = [
+        level
+        for level, name in enumerate(frame.index.names)
+        if name is not None and str(name) not in frame.columns and (index(str(name)) if callable(index) else index)
+    ]
+    if levels:
+        frame = _text_names(frame.reset_index(level=levels))
+    # Arrow stores periods as their ordinals and intervals as structs, which only pandas can interpret.
+    converted = {name: _portable(frame[name]) for name, dtype in frame.dtypes.items() if _is_pandas_only(dtype)}
+    if converted:
+        frame = frame.copy(deep=False)
+        for name, column in converted.items():
+            frame[name] = column
+    return pa.Table.from_pandas(frame, preserve_index=False).replace_schema_metadata(None)
+
+
+def _is_pandas_only(dtype: Any) -> bool:
+    values = dtype.categories.dtype if dtype.name == "category" else dtype
+    return str(values.name).startswith(("period[", "interval"))
+
+
+def _portable(column: Any) -> Any:
+    """Converts periods to the timestamp at which they start, and intervals and categories of both to their labels."""
+    if column.dtype.name.startswith("period["):
+        return column.dt.start_time
+    return column.astype("category").cat.rename_categories(str)
+
+
+def category_columns(table: pa.Table) -> dict[str, pa.DataType]:
+    """Returns the value type of each categorical column. Ordered categories of numbers are treated as numbers."""
+    found = {}
+    for field in table.schema:
+        if pa.types.is_dictionary(field.type):
+            values = field.type.value_type
+            if not (field.type.ordered and (pa.types.is_integer(values) or pa.types.is_floating(values))):
+                found[field.name] = values
+    return found
+
+
+def is_text(kind: pa.DataType) -> bool:
+    """Returns whether an Arrow type is one of the string types."""
+    return bool(pa.types.is_string(kind) or pa.types.is_large_string(kind) or pa.types.is_string_view(kind))
 
 
 def _told_apart(names: list[str], what: str) -> None:
@@ -44,7 +89,7 @@ def _told_apart(names: list[str], what: str) -> None:
 
 def like(frame: Any, table: pa.Table) -> Any:
     """A table as what `frame` is; rows of a pandas frame keep their index."""
-    if _is_pandas(frame):
+    if is_pandas(frame):
         answer = table.to_pandas()
         answer.index = frame.index
         return answer
@@ -53,6 +98,24 @@ def like(frame: Any, table: pa.Table) -> Any:
 
         return polars.from_arrow(table)
     return table
+
+
+def match_keys(rows: pa.Table, table: pa.Table, key: list[str]) -> pa.ChunkedArray | None:
+    """Returns the position in `table` of each of `rows`, or `None` if the key does not match them one to one."""
+    if not key or not set(key) <= set(table.column_names):
+        return None
+    try:
+        keys = table.select(key).cast(pa.schema([(name, rows.schema.field(name).type) for name in key]))
+    except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
+        return None  # `prepare` has made another column of this name.
+    names = [f"key{at}" for at in range(len(key))]
+
+    def numbered(columns: pa.Table, name: str) -> pa.Table:
+        return columns.rename_columns(names).append_column(name, pa.array(range(columns.num_rows), pa.int64()))
+
+    pairs = numbered(rows.select(key), "row").join(numbered(keys, "position"), names, join_type="inner")
+    sizes = {rows.num_rows, pairs.num_rows, len(pairs["row"].unique()), len(pairs["position"].unique())}
+    return pairs.sort_by("row")["position"] if len(sizes) == 1 else None
 
 
 def stream(table: pa.Table) -> Callable[[IO[bytes]], None]:
@@ -78,11 +141,12 @@ def is_place(table: object) -> bool:
 
 def is_frame(value: object) -> bool:
     """Whether a value is a frame of pandas, polars or Arrow, and not a list or mapping that might be one."""
-    return _is_pandas(value) or isinstance(value, pa.RecordBatch) or hasattr(value, "__arrow_c_stream__")
+    return is_pandas(value) or isinstance(value, pa.RecordBatch) or hasattr(value, "__arrow_c_stream__")
 
 
-def _is_pandas(frame: Any) -> bool:
-    return type(frame).__module__.partition(".")[0] == "pandas" and hasattr(frame, "index")
+def is_pandas(frame: Any) -> bool:
+    """Returns whether a value is a pandas frame or series, or an instance of a subclass."""
+    return any(base.__module__.partition(".")[0] == "pandas" for base in type(frame).__mro__) and hasattr(frame, "iloc")
 
 
 def _text_names(frame: Any) -> Any:
@@ -99,7 +163,7 @@ def _of_array(array: Any, what: str) -> pa.Table:
         array = numpy.asarray(array)
         shape = array.shape
     if len(shape) != 2:
-        raise TypeError(f"{what} is no frame: give one of pandas, polars or Arrow, or an array of two dimensions")
+        raise TypeError(f"{what} must be a pandas, polars or Arrow frame or a 2-D array, but it has the shape {shape}")
     if hasattr(array, "toarray"):
         array = array.toarray()
     return pa.table({f"x{at}": pa.array(array[:, at]) for at in range(shape[1])})

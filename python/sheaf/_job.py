@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import html
 import json
 import os
+import re
 import tempfile
 import uuid
-from collections.abc import Mapping
+import warnings
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -16,29 +19,15 @@ import pyarrow as pa
 
 from ._bar import Bar
 from ._cluster import Cluster, session, store
-from ._frames import is_frame, is_place, read_stream, to_table
+from ._errors import locate_in_python
+from ._frames import category_columns, is_frame, is_place, is_text, read_stream, to_table
 from ._model import Model
 from ._program import Broken, SheafError, call, call_json
-from ._results import slices, trials
-from ._yaml import write
+from ._results import Facts, save_page, slices, trials
+from ._yaml import literal, write
 
 Tables = Mapping[str, Any]
 """Tables by name: frames, or paths and URLs, or what a job file may say of a table."""
-
-
-class Facts(dict[str, Any]):
-    """A mapping whose entries are attributes, too: `run.metrics.test.auc`."""
-
-    def __getattr__(self, name: str) -> Any:
-        try:
-            value = self[name]
-        except KeyError:
-            known = ", ".join(self) or "nothing"
-            raise AttributeError(f"there is no `{name}`; there is {known}") from None
-        return Facts(value) if isinstance(value, dict) else value
-
-    def __dir__(self) -> list[str]:
-        return [*super().__dir__(), *self]
 
 
 class Plan:
@@ -60,7 +49,13 @@ class Job:
 
     `tables` are frames, paths or URLs, or what a job file says of a table, whose `path` may be a frame as well:
     `{"path": frame, "time": "sent"}`. Beside a file they take the place of its own.
+
+    A named pandas index becomes a column if the job mentions its name. Integer columns of the pandas type `category`
+    are added to `columns.categorical`.
     """
+
+    _caller = "sheaf.Job({section}=...)"
+    """How error messages refer to a section that was passed from Python."""
 
     def __init__(
         self,
@@ -81,6 +76,8 @@ class Job:
         self._sections = {**given, **sections}
         self._tables = dict(self._sections.pop("tables", None) or {}) | dict(tables or {})
         self._frames: dict[str, Path] = {}
+        self._categories: dict[str, set[str]] = {}
+        self._job_files: dict[str, str] = {}
 
     def __repr__(self) -> str:
         return f"sheaf.Job({str(self._file)!r})" if self._file else self.to_yaml()
@@ -113,7 +110,7 @@ class Job:
                 places[name] = self._place(name)
                 continue
             file = target.parent / f"{target.stem}-{name}.parquet"
-            _write_parquet(to_table(frame, f"table {name}"), file)
+            _write_parquet(self._convert(name, frame), file)
             places[name] = {"path": file.name, **said} if said else file.name
         target.write_text(write(self._document(places)), encoding="utf-8")
         return target
@@ -130,7 +127,8 @@ class Job:
         """What would run, every column with its role, rows and memory."""
         arguments, folders = self._arguments(changes, tables=True)
         arguments = ["plan", *arguments, *_roots(folders), "--store", store()]
-        return Plan(call_json(arguments), call(arguments).decode())
+        facts = call_json(arguments, rewrite=self._rewrite)
+        return Plan(facts, call(arguments, remarks=lambda _: False).decode())
 
     def run(
         self,
@@ -152,7 +150,7 @@ class Job:
         submit = ["submit", *arguments, "--key", f"python-{uuid.uuid4()}"]
         bar = Bar(quiet)
         try:
-            result = call_json([*submit, "--watch"], env=env, progress=bar, remarks=_is_remark)
+            result = call_json([*submit, "--watch"], env=env, progress=bar, remarks=_is_remark, rewrite=self._rewrite)
         except KeyboardInterrupt:
             bar.close()
             job = call_json([*submit, "--quiet"], env=env)["job"]
@@ -169,28 +167,103 @@ class Job:
     def _head(self, stage: str, limit: int, changes: Mapping[str, Any] | None) -> pa.Table:
         arguments, folders = self._arguments(changes, tables=False)
         options = ["--after", stage, "-n", str(limit), "-o", "arrow", *_roots(folders)]
-        return call(["data", "head", *arguments, *options], read=read_stream)
+        return call(["data", "head", *arguments, *options], read=read_stream, rewrite=self._rewrite)
 
     def _arguments(self, changes: Mapping[str, Any] | None, *, tables: bool) -> tuple[list[str], list[Path]]:
         """The job file with its options, and the folders that it reads. `tables`: whether `--table` is understood."""
         places = {name: self._place(name) for name in self._tables}
-        paths = [place.get("path") if isinstance(place, dict) else place for place in places.values()]
-        folders = [_folder(path) for path in paths if isinstance(path, str) and "://" not in path]
-        options = [f"--set={name}={_setting(value)}" for name, value in (changes or {}).items()]
+        folders, options = _folders(places), _set_options(changes)
         if self._file is not None:
-            for name, place in places.items():
-                as_table = tables and isinstance(place, str)
-                options.append(f"--table={name}={place}" if as_table else f"--set=tables.{name}={_setting(place)}")
-            return [str(self._file), *options], [self._file.parent, *folders]
-        text = write(self._document(places))
-        file = session().scratch() / f"job-{hashlib.sha256(text.encode()).hexdigest()[:12]}.yaml"
-        file.write_text(text, encoding="utf-8")
+            arguments = [str(self._file), *options, *_table_options(places, tables)]
+            if tables:
+                self._warn_of_categories(arguments, folders)
+            return arguments, [self._file.parent, *folders]
+        file = self._write_job_file(self._document(places, changes))
         return [str(file), *options], [file.parent, *folders]
 
-    def _document(self, places: Mapping[str, Any]) -> dict[str, Any]:
+    def _write_job_file(self, document: Mapping[str, Any]) -> Path:
+        text = write(document)
+        file = session().scratch() / f"job-{hashlib.sha256(text.encode()).hexdigest()[:12]}.yaml"
+        file.write_text(text, encoding="utf-8")
+        self._job_files[str(file)] = text
+        return file
+
+    def _rewrite(self, message: str) -> str:
+        """Replaces the temporary files in a message by the arguments that they were made from."""
+        for file, text in self._job_files.items():
+            message = locate_in_python(message, file, text, self._caller)
+        for name, frame in self._frames.items():
+            message = message.replace(str(frame), f"<frame {name}>")
+        return message
+
+    def _document(self, places: Mapping[str, Any], changes: Mapping[str, Any] | None = None) -> dict[str, Any]:
+        """Returns the job as the mapping that a job file holds, with the integer categories of frames declared."""
         sections = {"version": 1, "name": "notebook", **self._sections}
         head = {name: sections.pop(name) for name in ("version", "name")}
-        return {**head, "tables": dict(places), **sections}
+        document = {**head, "tables": dict(places), **sections}
+        if self._file is not None or not ("train" in sections or "features" in sections):
+            return document
+        columns = dict(sections.get("columns") or {})
+        declared = columns.get("categorical") or []
+        declared = [declared] if isinstance(declared, str) else list(declared)
+        found = [literal(name) for name in self._integer_categories(document, changes)]
+        if found:
+            document["columns"] = columns | {"categorical": list(dict.fromkeys(declared + found))}
+        return document
+
+    def _integer_categories(self, document: Mapping[str, Any], changes: Mapping[str, Any] | None) -> list[str]:
+        """Returns the integer features that are categories in a frame."""
+        places = {name: self._place(name) for name in self._tables}
+        categories = set().union(*self._categories.values())
+        if not categories:
+            return []
+        # Only the program knows which columns `prepare` returns, and which of them have a role.
+        file = self._write_job_file({**document, "tables": places})
+        command = ["data", "schema", str(file), "--after", "prepare", *_set_options(changes), *_roots(_folders(places))]
+        prepared = call_json(command, remarks=lambda _: False, rewrite=self._rewrite)["columns"]
+        features = {one["name"]: one["type"] for one in prepared if one["role"] == "feature"}
+        kinds = {name: kind for name, kind in features.items() if name in categories}
+        for name in (name for name, kind in kinds.items() if kind.startswith("float")):
+            message = f"column `{name}` has fractions as categories and is treated as a number; convert them to strings"
+            warnings.warn(message, stacklevel=2)
+        return [name for name, kind in kinds.items() if kind.startswith(("int", "uint"))]
+
+    def _warn_of_categories(self, arguments: list[str], folders: list[Path]) -> None:
+        """Warns of categories that a job file treats as numbers. The file must mean the same here as in production."""
+        categories = set().union(*self._categories.values())
+        if not categories:
+            return
+        command = ["plan", *arguments, *_roots(folders), "--store", store()]
+        for column in call_json(command, remarks=lambda _: False, rewrite=self._rewrite)["columns"]:
+            is_number = column["role"] == "feature" and column["used"] and not re.search("categor|encod", column["why"])
+            if is_number and column["name"] in categories:
+                message = f"column `{column['name']}` is a category in the frame, but a number in the job file"
+                warnings.warn(f"{message}; add it to `columns.categorical`", stacklevel=4)
+
+    def _convert(self, name: str, frame: Any) -> pa.Table:
+        """Converts the frame of a table, and records its numeric categories."""
+        table = to_table(frame, f"table {name}", index=self._mentions)
+        found = {column: kind for column, kind in category_columns(table).items() if not is_text(kind)}
+        for column in (column for column, kind in found.items() if pa.types.is_floating(kind)):
+            # pandas stores integers as floats when some of them are missing.
+            with contextlib.suppress(pa.ArrowInvalid):
+                codes = table[column].cast(found[column]).cast(pa.int64())
+                table = table.set_column(table.column_names.index(column), column, codes)
+        self._categories[name] = set(found)
+        return table
+
+    def _mentions(self, column: str) -> bool:
+        """Returns whether the job refers to a column. An index that it does not refer to must not become a feature."""
+        word = rf"(?<!\w){re.escape(column)}(?!\w)"
+        if self._file is not None:
+            # Comments and the keys of the file are not references.
+            text = re.sub(r"(^|\s)#.*", "", self._file.read_text(encoding="utf-8"))
+            return bool(re.search(rf"{word}(?!:\s)", text))
+        sections = [value for name, value in self._sections.items() if name not in ("name", "publish")]
+        for table in self._tables.values():
+            if isinstance(table, Mapping):
+                sections += [table.get(key) for key in ("sql", "time") if isinstance(table.get(key), str)]
+        return any(re.search(word, text) for text in _strings(sections))
 
     def _place(self, name: str) -> Any:
         """Where a table lies: an absolute path or URL, a frame's own file, or what the job says of it."""
@@ -201,7 +274,7 @@ class Job:
         if frame is None:
             return {**table, "path": _absolute(str(table["path"]))} if "path" in table else dict(table)
         if name not in self._frames or not self._frames[name].exists():
-            self._frames[name] = keep(frame, name)
+            self._frames[name] = keep(self._convert(name, frame), name)
         return {"path": str(self._frames[name]), **said} if said else str(self._frames[name])
 
     def _split(self, name: str) -> tuple[Any, dict[str, Any]]:
@@ -224,6 +297,7 @@ class Run:
         self.id = job
         self._place = place
         self._result = result
+        self._model: Model | None = None
 
     def __repr__(self) -> str:
         if self._result is None:
@@ -271,6 +345,8 @@ class Run:
     @property
     def model(self) -> Model:
         """The model that it trained."""
+        if self._model is not None:
+            return self._model
         found = self.result.get("model") or {}
         if not found:
             raise SheafError(f"job {self.id} trained no model")
@@ -288,14 +364,12 @@ class Run:
         return slices(self.result)
 
     def report(self, path: str | os.PathLike[str] | None = None) -> str:
-        """The report as one HTML page; written to a file, too, if one is named."""
+        """Returns the report as one HTML page, and writes it to `path` if that is given."""
         with tempfile.TemporaryDirectory(prefix="sheaf-report-") as folder:
             file = Path(folder) / "report.html"
             call(["jobs", "report", self.id, "--to", str(file)], env=self._place.env())
             page = file.read_text(encoding="utf-8")
-        if path is not None:
-            Path(path).write_text(page, encoding="utf-8")
-        return page
+        return save_page(page, path)
 
 
 def _is_remark(line: str) -> bool:
@@ -335,6 +409,32 @@ def _folder(place: str) -> Path:
     """The folder that a place with stars or a file lies in."""
     fixed = Path(place.partition("*")[0])
     return fixed if fixed.is_dir() else fixed.parent
+
+
+def _folders(places: Mapping[str, Any]) -> list[Path]:
+    paths = [place.get("path") if isinstance(place, dict) else place for place in places.values()]
+    return [_folder(path) for path in paths if isinstance(path, str) and "://" not in path]
+
+
+def _set_options(changes: Mapping[str, Any] | None) -> list[str]:
+    return [f"--set={name}={_setting(value)}" for name, value in (changes or {}).items()]
+
+
+def _table_options(places: Mapping[str, Any], as_tables: bool) -> list[str]:
+    """Returns the options that replace the tables of a job file. `as_tables`: whether `--table` is understood."""
+    return [
+        f"--table={name}={place}" if as_tables and isinstance(place, str) else f"--set=tables.{name}={_setting(place)}"
+        for name, place in places.items()
+    ]
+
+
+def _strings(value: Any) -> Iterator[str]:
+    """Yields the string values in nested lists and mappings."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, (Mapping, list, tuple)):
+        for item in value.values() if isinstance(value, Mapping) else value:
+            yield from _strings(item)
 
 
 def _roots(folders: list[Path]) -> list[str]:

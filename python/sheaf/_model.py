@@ -1,17 +1,24 @@
-"""Models: what they are, and what they say of new rows."""
+"""Models of the registry: scoring, aliases, export and monitoring."""
 
 from __future__ import annotations
 
+import os
+import shutil
 import tempfile
+import threading
+import weakref
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
+from ._artifact import read_artifact
 from ._cluster import store
-from ._frames import is_place, like, read_stream, stream, to_table
-from ._program import InvalidJob, call, call_json
+from ._frames import is_pandas, is_place, like, match_keys, read_stream, stream, to_table
+from ._program import call, call_json
+from ._results import Facts, save_page
 
 
 class Model:
@@ -67,11 +74,11 @@ class Model:
         prepared: bool | None = None,
         **tables: Any,
     ) -> Any:
-        """Scores a frame: one of the same kind comes back, its rows in their order and with their index.
+        """Scores a frame, and returns a frame of the same kind with the same row order and index.
 
-        The rows are those of the table that the model's job reads, and are prepared as its rows were; `prepared=True`
-        says that they are prepared already. A job of several tables takes them by name: `predict(orders=…,
-        customers=…)`; then the key of each row stands beside its prediction.
+        The frame stands for the table that the model's job reads, and the job's `prepare` runs over it, unless
+        `prepared=True`. If `prepare` merges or repeats rows, this raises an error. Tables can also be passed by name,
+        as in `predict(orders=…, customers=…)`. The result then has one row for each prepared row, with its key.
 
         `explain` adds what each feature contributes to a score, or the largest `explain` contributions.
         """
@@ -79,22 +86,16 @@ class Model:
         if tables:
             if rows is not None:
                 raise TypeError("give one frame, or tables by their names")
-            return self._of_tables(tables, options)
+            return self._of_tables(tables, options, keep or [])
         if rows is None:
             raise TypeError("give the rows to score")
-        table = to_table(rows)
         name = None if prepared else self._table()
-        try:
-            scored = self._pass(table, name, options)
-        except InvalidJob as error:
-            if name is not None and "row by row" in str(error):
-                return self._of_tables({name: rows}, options)
-            raise
+        scored = self._pass(self._to_table(rows, name), name, options)
         return like(rows, self._without_keys(scored, keep or []))
 
-    def scores(self, rows: pa.Table, explain: bool | int = False) -> pa.Table:
-        """Scores rows that are prepared already, as a table with the key of each where it has one."""
-        return self._pass(rows, None, self._options(explain, None))
+    def scores(self, rows: pa.Table, explain: bool | int = False, *, margins: bool = False) -> pa.Table:
+        """Scores prepared rows, and returns their keys and predictions. `margins` adds the raw scores."""
+        return self._pass(rows, None, self._options(explain, None) + (["--margins"] if margins else []))
 
     def _pass(self, rows: pa.Table, name: str | None, options: list[str]) -> pa.Table:
         """Sends rows through the program: those of a table, or prepared ones."""
@@ -108,45 +109,219 @@ class Model:
             options.append("--explain" if explain is True else f"--explain={explain}")
         return options
 
+    @property
+    def _key(self) -> list[str]:
+        return list((self.record.get("job") or {}).get("columns", {}).get("key") or [])
+
+    @property
+    def _file_tables(self) -> list[str]:
+        """The names of the tables of the model's job that are not views."""
+        return [table["name"] for table in (self.record.get("job") or {}).get("tables") or [] if not table.get("sql")]
+
+    def _only_table(self, usage: str) -> str:
+        if len(self._file_tables) != 1:
+            listed = ", ".join(f"{name}=…" for name in self._file_tables)
+            raise TypeError(f"the model reads several tables; call {usage.format(tables=listed)}")
+        return self._file_tables[0]
+
     def _table(self) -> str | None:
-        """The one table that the model's job prepares rows of; none if its rows are taken as they are."""
+        """Returns the table that a single frame stands for, or `None` if the model reads its rows as they are."""
         job = self.record.get("job") or {}
-        if not job.get("prepare"):
+        # Without `prepare`, a job reads its last table, which may be a view such as `history`.
+        reads_view = len(self._file_tables) == 1 and job["tables"][-1].get("sql")
+        if not (job.get("prepare") or reads_view):
             return None
-        names = [table["name"] for table in job.get("tables") or [] if not table.get("sql")]
-        if len(names) != 1:
-            listed = ", ".join(f"{name}=…" for name in names)
-            raise TypeError(
-                f"the model's rows come of several tables: predict({listed}), or predict(rows, prepared=True)"
-            )
-        return str(names[0])
+        return self._only_table("predict({tables}), or predict(rows, prepared=True)")
+
+    def _to_table(self, frame: Any, name: str | None) -> pa.Table:
+        """Converts a frame for the table `name`. A named index is included if that table had such a column."""
+        if name is None:
+            return to_table(frame)
+        tables = [table for table in self.record.get("tables") or [] if table["name"] == name]
+        known = {column["name"] for table in tables for column in table["columns"]}
+        return to_table(frame, f"table {name}", index=known.__contains__)
 
     def _without_keys(self, scored: pa.Table, keep: list[str]) -> pa.Table:
         """Rows of a frame are known by their order; who wants a column beside them says so."""
-        key = (self.record.get("job") or {}).get("columns", {}).get("key") or []
-        return scored.drop_columns([name for name in key if name in scored.column_names and name not in keep])
+        return scored.drop_columns([name for name in self._key if name in scored.column_names and name not in keep])
 
-    def _of_tables(self, tables: dict[str, Any], options: list[str]) -> Any:
+    def _of_tables(self, tables: dict[str, Any], options: list[str], keep: list[str]) -> Any:
+        """Scores tables that are given by name. The rows of the result are identified by their key."""
         import pyarrow.dataset as ds
-        import pyarrow.parquet as pq
 
+        frames = {name: table for name, table in tables.items() if not is_place(table)}
+        if frames and not (self._key or keep):
+            if len(tables) == 1 and list(tables) == self._file_tables:
+                (name,) = tables
+                return like(frames[name], self._pass(self._to_table(frames[name], name), name, options))
+            raise ValueError(
+                "the model has no `columns.key`, so nothing would tell which row a prediction belongs to; "
+                'name identifying columns, as in predict(..., keep=["id"])'
+            )
+        converted = {name: self._to_table(frame, name) for name, frame in frames.items()}
         with tempfile.TemporaryDirectory(prefix="sheaf-predict-") as folder:
-            places = []
-            for name, table in tables.items():
-                place = str(table)
-                if not is_place(table):
-                    place = str(Path(folder) / f"{name}.parquet")
-                    pq.write_table(to_table(table, f"table {name}"), place)
-                places += ["--table", f"{name}={place}"]
-            target = Path(folder) / "scored"
+            places, target = _table_options(tables | converted, Path(folder)), Path(folder) / "scored"
             command = ["predict", self.reference, *places, "--to", str(target), "--store", self.store, "--quiet"]
             call([*command, "-o", "json", *options])
             files = sorted(str(file) for file in target.rglob("*.parquet"))
             scored = ds.dataset(files).to_table()
-        one = next((table for table in tables.values() if not is_place(table)), None)
-        if type(one).__module__.partition(".")[0] == "pandas":
-            return scored.to_pandas()
-        return like(one, scored)
+        for name, table in converted.items():
+            positions = match_keys(scored, table, self._key)
+            if positions is not None:
+                order = pc.sort_indices(positions)
+                frame = frames[name].iloc[positions.take(order).to_numpy()] if is_pandas(frames[name]) else frames[name]
+                return like(frame, scored.take(order))
+        first = next(iter(frames.values()), None)
+        return scored.to_pandas() if is_pandas(first) else like(first, scored)
+
+    def publish(self, name: str, *, alias: str | None = None) -> Model:
+        """Adds the model to the current registry as a new version of `name`, and optionally gives it an alias."""
+        published = _import_file(self._exported(), store(), name)
+        return published if alias is None else published.promote(alias)
+
+    def promote(self, alias: str = "production", *, why: str | None = None) -> Model:
+        """Points an alias to this version, and returns the version. Servers that follow the alias switch to it."""
+        return self._move_alias("promote", f"{self._name()}@{self.record['version']}", alias, why)
+
+    def rollback(self, alias: str | None = None, *, why: str | None = None) -> Model:
+        """Moves an alias back, and returns the version that has it afterwards.
+
+        If this version has the alias, the alias returns to the version before. Otherwise it returns to this version.
+        The default is the alias in the model's reference, or `production`.
+        """
+        name, suffix = self._name(), self.reference.partition("@")[2]
+        alias = alias or ("production" if suffix in ("", "latest") or suffix.isdigit() else suffix)
+        current = Model(f"{name}@{alias}", self.store).record["version"]
+        has_alias = suffix == alias or current == self.record["version"]
+        return self._move_alias("rollback", name if has_alias else f"{name}@{self.record['version']}", alias, why)
+
+    def history(self) -> list[dict[str, Any]]:
+        """Returns the alias changes of all versions of this model: what moved, when, by whom and why."""
+        changes: list[dict[str, Any]] = call_json(["models", "history", self._name(), "--store", self.store])
+        return changes
+
+    def _name(self) -> str:
+        if not self.record.get("name"):
+            raise ValueError('the model is not in the registry and cannot have aliases; call publish("NAME") first')
+        return str(self.record["name"])
+
+    def _move_alias(self, command: str, reference: str, alias: str, why: str | None) -> Model:
+        reason = [] if why is None else [f"--why={why}"]
+        moved = call_json(["models", command, reference, alias, *reason, "--store", self.store])
+        # The reference may be an alias that points elsewhere now.
+        for cached in ("record", "_artifact"):
+            vars(self).pop(cached, None)
+        return Model(f"{moved['name']}@{moved['version']}", self.store)
+
+    def export(self, path: str | os.PathLike[str], format: str | None = None) -> Path:
+        """Writes the model as `"onnx"`, or as `"sheaf"` for `import_model`. The default follows the file's suffix."""
+        file = Path(path).absolute()
+        format = format or ("sheaf" if file.suffix == ".sheaf" else "onnx")
+        call(["models", "export", self.reference, f"--format={format}", f"--out={file}", "--store", self.store])
+        return file
+
+    def _exported(self) -> bytes:
+        with tempfile.TemporaryDirectory(prefix="sheaf-export-") as folder:
+            return self.export(Path(folder) / "model.sheaf").read_bytes()
+
+    @cached_property
+    def _artifact(self) -> dict[str, Any]:
+        return read_artifact(self._exported())
+
+    def card(self, path: str | os.PathLike[str] | None = None) -> str:
+        """Returns the model card as one HTML page, and writes it to `path` if that is given."""
+        with tempfile.TemporaryDirectory(prefix="sheaf-card-") as folder:
+            file = Path(folder) / "card.html"
+            call(["models", "card", self.reference, f"--out={file}", "--store", self.store])
+            return save_page(file.read_text(encoding="utf-8"), path)
+
+    def monitor(
+        self, rows: Any = None, *, labels: Any = None, report: str | os.PathLike[str] | None = None, **tables: Any
+    ) -> Facts:
+        """Compares new rows with the training rows, measures the model if there are labels, and stores the observation.
+
+        `rows`, `labels` and the named tables are frames or paths. `labels` has the key columns and the target. `report`
+        names an HTML file to write. A violated limit raises `Broken`, whose `result` is what would be returned.
+        """
+        if (rows is None) == (not tables):
+            raise TypeError("pass either one frame, or tables by their names")
+        tables = tables or {self._only_table("monitor({tables})"): rows}
+        tables = {name: one if is_place(one) else self._to_table(one, name) for name, one in tables.items()}
+        with tempfile.TemporaryDirectory(prefix="sheaf-monitor-") as folder:
+            options = _table_options(tables, Path(folder))
+            if labels is not None:
+                options.append(f"--labels={_place(labels, Path(folder) / 'late-labels.parquet')}")
+            if report is not None:
+                options.append(f"--report={os.fspath(report)}")
+            return Facts(call_json(["monitor", self.reference, *options, "--store", self.store, "--quiet"]))
+
+    def observations(self, limit: int = 100) -> list[dict[str, Any]]:
+        """Returns the most recent observations that monitoring has stored for this model."""
+        found: list[dict[str, Any]] = call_json(
+            ["monitor", self.reference, f"--history={limit}", "--store", self.store]
+        )
+        return found
+
+
+class EmbeddedModel(Model):
+    """A model that holds its own exported file, so that it can be pickled and used on another machine.
+
+    On first use the file is imported into a temporary store, which is removed together with this object.
+    """
+
+    def __init__(self, exported: bytes) -> None:
+        self._content = exported
+        self._lock = threading.Lock()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return EmbeddedModel, (self._content,)
+
+    def __repr__(self) -> str:
+        return f"<sheaf model, embedded in {len(self._content):,} bytes>"
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in ("reference", "store"):
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+        with self._lock:
+            if name not in vars(self):
+                folder = tempfile.mkdtemp(prefix="sheaf-model-")
+                weakref.finalize(self, _remove_folder, folder, os.getpid())
+                self.reference, self.store = _import_file(self._content, folder, None).reference, folder
+        return vars(self)[name]
+
+    def _exported(self) -> bytes:
+        return self._content
+
+    def _name(self) -> str:
+        raise ValueError('the model is not in the registry and cannot have aliases; call publish("NAME") first')
+
+
+def _remove_folder(folder: str, owner: int) -> None:
+    if os.getpid() == owner:  # A forked child must not remove the store of its parent.
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def _import_file(exported: bytes, place: str, name: str | None) -> Model:
+    with tempfile.TemporaryDirectory(prefix="sheaf-import-") as folder:
+        file = Path(folder) / "model.sheaf"
+        file.write_bytes(exported)
+        named = [] if name is None else [f"--name={name}"]
+        imported = call_json(["models", "import", str(file), *named, "--store", place])
+    return Model(f"{imported['name']}@{imported['version']}", place)
+
+
+def _place(table: Any, file: Path) -> str:
+    """Returns the location of a table. A frame is written to `file`."""
+    import pyarrow.parquet as pq
+
+    if is_place(table):
+        return str(table)
+    pq.write_table(to_table(table), file)
+    return str(file)
+
+
+def _table_options(tables: dict[str, Any], folder: Path) -> list[str]:
+    return [f"--table={name}={_place(table, folder / f'{name}.parquet')}" for name, table in tables.items()]
 
 
 def model(reference: str) -> Model:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import shutil
@@ -98,11 +99,13 @@ def call(
     read: Callable[[IO[bytes]], Any] | None = None,
     progress: Progress | None = None,
     remarks: Callable[[str], bool] = bool,
+    rewrite: Callable[[str], str] = str,
 ) -> Any:
     """Runs the program and gives its standard output: bytes, or what `read` makes of it.
 
     `write` fills standard input while the output is read. What the program says beside its output goes to `progress`
-    or into the exception; what it only remarks goes to `sys.stderr`, as far as `remarks` lets it.
+    or into the exception; what it only remarks goes to `sys.stderr`, as far as `remarks` lets it. `rewrite` edits
+    both kinds of message first.
     """
     full = {**os.environ, **(env or {}), "SHEAF_PROGRESS": "json"}
     process = subprocess.Popen(
@@ -139,9 +142,12 @@ def call(
         writer.join()
     listener.join()
     process.stderr.close()
+    said = rewrite("\n".join(said)).splitlines()
     text = "\n".join(said).strip()
     if code != 0:
         kind = _KINDS.get(code, SheafError)
+        # Routine status lines before the error would hide it.
+        text = "\n".join(itertools.dropwhile(lambda line: not remarks(line), said)).strip() or text
         error = kind(text.removeprefix("error: ") or f"sheaf {args[0]} ended with {code}")
         if isinstance(error, Broken) and unread is None:
             error.result = _object(output)

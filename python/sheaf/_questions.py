@@ -11,8 +11,9 @@ import pyarrow as pa
 
 from ._cluster import Cluster, session
 from ._frames import is_place, read_stream
-from ._job import Facts, _absolute, _folder, keep
+from ._job import _absolute, _folder, keep
 from ._program import call, call_json
+from ._results import Facts
 
 
 def sql(

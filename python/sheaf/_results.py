@@ -1,14 +1,46 @@
-"""Parts of a job's result as tables."""
+"""The results of jobs as Python objects: mappings, tables and HTML pages."""
 
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 
 from ._program import SheafError
+
+
+class Facts(dict[str, Any]):
+    """A mapping whose entries are attributes, too: `run.metrics.test.auc`."""
+
+    def __getattr__(self, name: str) -> Any:
+        try:
+            value = self[name]
+        except KeyError:
+            known = ", ".join(self) or "nothing"
+            raise AttributeError(f"there is no `{name}`; there is {known}") from None
+        return Facts(value) if isinstance(value, dict) else value
+
+    def __dir__(self) -> list[str]:
+        return [*super().__dir__(), *self]
+
+
+class SavedPage(str):
+    """The HTML of a page that was written to a file. A prompt or notebook shows a summary instead of the markup."""
+
+    def __repr__(self) -> str:
+        return f"<HTML page of {len(self):,} characters, saved to a file>"
+
+
+def save_page(page: str, path: str | os.PathLike[str] | None) -> str:
+    """Writes an HTML page to `path`, if there is one, and returns the page."""
+    if path is None:
+        return page
+    Path(path).write_text(page, encoding="utf-8")
+    return SavedPage(page)
 
 
 def trials(result: Mapping[str, Any]) -> pa.Table:

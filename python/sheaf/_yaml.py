@@ -20,6 +20,11 @@ def write(value: Mapping[str, Any]) -> str:
     return "".join(_block(value, 0))
 
 
+def literal(value: Any) -> Any:
+    """Escapes a string so that a job does not read `$name` in it as a parameter."""
+    return value.replace("$", "$$") if isinstance(value, str) else value
+
+
 def _block(value: Mapping[str, Any], depth: int) -> list[str]:
     lines = []
     for name, held in value.items():
@@ -57,8 +62,8 @@ def _scalar(value: Any) -> str:
         return value if plain else json.dumps(value, ensure_ascii=False)
     if value is None or isinstance(value, (bool, int, float)):
         return json.dumps(value)
-    if hasattr(value, "item"):  # A number of numpy.
-        return _scalar(value.item())
+    if hasattr(value, "tolist"):  # A NumPy scalar or array.
+        return _flow(value.tolist())
     if hasattr(value, "isoformat"):
         return json.dumps(value.isoformat())
     raise TypeError(f"{value!r} cannot stand in a job file")

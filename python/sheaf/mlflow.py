@@ -9,28 +9,33 @@ frames, where this package is installed.
 
 from __future__ import annotations
 
-import atexit
-import base64
+import contextlib
 import datetime
+import itertools
 import json
 import os
 import platform
-import shutil
-import tempfile
+import posixpath
+import re
 import time
-import urllib.error
-import urllib.parse
-import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from ._job import Run
-from ._model import Model
-from ._program import SheafError, call, call_json
+from ._model import EmbeddedModel, Model
+from ._program import SheafError, call
+from ._signature import infer_signature, takes_prepared_rows
+from ._tracking import RouteNotFound, TrackingServer
 
 _MOST_PARAMS, _MOST_METRICS, _LONGEST = 100, 1000, 6000
+
+_LONGEST_KEY = 240
+"""MLflow allows 250 characters. The rest is left for a suffix that makes a key unique."""
+
+_SPELLED = {"@": "_at_", "<=": "le_", ">=": "ge_", "<": "lt_", ">": "gt_", "=": "_eq_", "%": "pct", "+": "_plus"}
+"""Replacements for symbols that MLflow does not allow in keys. All others become an underscore."""
 
 
 @dataclass(frozen=True)
@@ -53,19 +58,27 @@ def log(
     uri: str | None = None,
     model: bool = True,
     register: str | None = None,
+    signature: bool = True,
 ) -> Logged:
     """Writes a run that has ended into an experiment of MLflow, which is made if it is not there.
 
     `uri` is the tracking server (`MLFLOW_TRACKING_URI`), `experiment` its experiment (`MLFLOW_EXPERIMENT_NAME`, or the
     job's name), `name` what the run is called there. `model=False` leaves the model out; `register` makes it a version
-    of a registered model.
+    of a registered model. `signature=False` omits the column types, which MLflow enforces when it scores.
     """
-    server = _Server(uri or os.environ.get("MLFLOW_TRACKING_URI") or "")
+    server = TrackingServer(uri or os.environ.get("MLFLOW_TRACKING_URI") or "")
     result = run.result
     began = _began(result)
+    if register and not (model and result.get("model")):
+        raise ValueError(f"there is no model to register as `{register}`: the run has none, or model=False was passed")
+
+    # Whatever can fail without the server comes first, so that it leaves no failed run behind.
+    record = run.model.record if result.get("model") else {}
+    report = run.report().encode()
+    files = _model_files(run.model) if model and record else None
+    described = {"signature": infer_signature(run.model)} if files and signature else {}
     experiment = experiment or os.environ.get("MLFLOW_EXPERIMENT_NAME") or str(result["name"])
     place = server.experiment(experiment)
-    record = run.model.record if result.get("model") else {}
     tags = {
         "mlflow.source.type": "JOB",
         "mlflow.source.name": "sheaf",
@@ -84,22 +97,46 @@ def log(
     run_id, folder = made["run_id"], made["artifact_uri"]
     ended = began + int(sum(phase["seconds"] for phase in result.get("phases") or []) * 1000)
     try:
-        params = [{"key": key, "value": value[:_LONGEST]} for key, value in _params(record, result)]
+        settings, steps = dict(_params(record, result)), list(_metrics(result))
+        params = [{"key": valid, "value": settings[key][:_LONGEST]} for key, valid in _valid_keys(settings).items()]
         for first in range(0, len(params), _MOST_PARAMS):
             server.call("POST", "runs/log-batch", run_id=run_id, params=params[first : first + _MOST_PARAMS])
-        metrics = [
-            {"key": key, "value": value, "step": step, "timestamp": ended} for key, value, step in _metrics(result)
-        ]
+        keys = _valid_keys(key for key, _, _ in steps)
+        metrics = [{"key": keys[key], "value": value, "step": step, "timestamp": ended} for key, value, step in steps]
         for first in range(0, len(metrics), _MOST_METRICS):
             server.call("POST", "runs/log-batch", run_id=run_id, metrics=metrics[first : first + _MOST_METRICS])
-        server.put(folder, "report.html", run.report().encode())
-        kept = _log_model(server, run.model, place, run_id, folder, register) if model and record else None
+        server.put(folder, "report.html", report)
+        kept = None
+        if files:
+            kept = _log_model(server, made, files, described | {"model_uuid": record["sha256"][:32]}, register)
     except BaseException:
-        server.call("POST", "runs/update", run_id=run_id, status="FAILED", end_time=int(time.time() * 1000))
+        # If the server is down this fails too, and the first error is the one to report.
+        with contextlib.suppress(SheafError):
+            server.call("POST", "runs/update", run_id=run_id, status="FAILED", end_time=int(time.time() * 1000))
         raise
     status = "FINISHED" if result.get("state") == "succeeded" else "FAILED"
     server.call("POST", "runs/update", run_id=run_id, status=status, end_time=ended)
     return Logged(run_id, f"{server.uri}/#/experiments/{place}/runs/{run_id}", kept)
+
+
+def _valid_keys(keys: Iterable[str]) -> dict[str, str]:
+    """Returns a distinct key that MLflow accepts for each key: `test.lift@10` becomes `test.lift_at_10`."""
+
+    def sanitize(key: str) -> str:
+        # MLflow also rejects keys that are not normalized paths.
+        slash = "/" if posixpath.normpath(key) == key else ""
+        return re.sub(rf"[<>]=|[^\w.: {slash}-]", lambda found: _SPELLED.get(found[0], "_"), key)[:_LONGEST_KEY]
+
+    wanted = {key: sanitize(key) for key in keys}
+    # Keys that are valid keep their names.
+    valid = {key: key for key, name in wanted.items() if key == name}
+    taken = set(valid)
+    for key, name in wanted.items():
+        if key not in valid:
+            candidates = itertools.chain([name], (f"{name}_{number}" for number in itertools.count(2)))
+            valid[key] = next(candidate for candidate in candidates if candidate not in taken)
+            taken.add(valid[key])
+    return valid
 
 
 def _began(result: Mapping[str, Any]) -> int:
@@ -149,37 +186,51 @@ def _metrics(result: Mapping[str, Any]) -> Iterator[tuple[str, float, int]]:
                 yield f"training.{key}", float(value), step
 
 
-def _log_model(server: _Server, model: Model, experiment: str, run_id: str, folder: str, register: str | None) -> str:
-    """Uploads the model so that MLflow lists and loads it."""
+def _model_files(model: Model) -> dict[str, bytes]:
+    """Returns the model and the description of its environment, by file name."""
+    python = platform.python_version()
+    environment = {"python": python, "build_dependencies": ["pip"], "dependencies": ["-r requirements.txt"]}
+    # The wheel has the version of its program. The distribution named `sheaf` on PyPI is another project.
+    version = call(["--version"]).decode().split()[1]
+    return {
+        "model.sheaf": model._exported(),
+        "python_env.yaml": json.dumps(environment).encode(),
+        "requirements.txt": f"sheaf-ml=={version}\nmlflow\npandas\n".encode(),
+    }
+
+
+def _log_model(
+    server: TrackingServer,
+    run: Mapping[str, Any],
+    files: Mapping[str, bytes],
+    entries: Mapping[str, Any],
+    register: str | None,
+) -> str:
+    """Uploads a model so that MLflow lists and loads it. `entries` are added to its MLmodel file."""
+    experiment, run_id, folder = run["experiment_id"], run["run_id"], run["artifact_uri"]
     try:
         made = server.call("POST", "logged-models", experiment_id=experiment, name="model", source_run_id=run_id)
         info = made["model"]["info"]
         model_id, place, uri = info["model_id"], info["artifact_uri"], f"models:/{info['model_id']}"
-    except _Absent:  # Before version 3 a model is a folder of its run.
+    except RouteNotFound:  # Before version 3 a model is a folder of its run.
         model_id, place, uri = None, f"{folder}/model", f"runs:/{run_id}/model"
-    with tempfile.TemporaryDirectory(prefix="sheaf-mlflow-") as own:
-        file = Path(own) / "model.sheaf"
-        call(["models", "export", model.reference, "--format", "sheaf", "--out", str(file), "--store", model.store])
-        server.put(place, "model.sheaf", file.read_bytes())
-    python = platform.python_version()
+    for name, content in files.items():
+        server.put(place, name, content)
     described = {
         "artifact_path": place if model_id else "model",
         "flavors": {
             "python_function": {
                 "loader_module": "sheaf.mlflow",
                 "data": "model.sheaf",
-                "python_version": python,
+                "python_version": platform.python_version(),
                 "env": {"virtualenv": "python_env.yaml"},
             }
         },
         "model_id": model_id,
-        "model_uuid": model.record["sha256"][:32],
         "run_id": run_id,
         "utc_time_created": time.strftime("%Y-%m-%d %H:%M:%S.000000", time.gmtime()),
+        **entries,
     }
-    environment = {"python": python, "build_dependencies": ["pip"], "dependencies": ["-r requirements.txt"]}
-    server.put(place, "python_env.yaml", json.dumps(environment).encode())
-    server.put(place, "requirements.txt", b"sheaf\nmlflow\npandas\n")
     # JSON is YAML.
     server.put(place, "MLmodel", json.dumps(described, indent=2).encode())
     if model_id:
@@ -188,11 +239,7 @@ def _log_model(server: _Server, model: Model, experiment: str, run_id: str, fold
     else:
         server.call("POST", "runs/log-model", run_id=run_id, model_json=json.dumps(described))
     if register:
-        try:
-            server.call("POST", "registered-models/create", name=register)
-        except SheafError as error:
-            if "RESOURCE_ALREADY_EXISTS" not in str(error):
-                raise
+        server.create_if_absent("registered-models/create", register)
         of = {"model_id": model_id} if model_id else {}
         server.call(
             "POST", "model-versions/create", name=register, source=uri if model_id else place, run_id=run_id, **of
@@ -200,94 +247,16 @@ def _log_model(server: _Server, model: Model, experiment: str, run_id: str, fold
     return uri
 
 
-class _Absent(SheafError):
-    """The server has no such route or thing."""
-
-
-class _Server:
-    """A tracking server."""
-
-    def __init__(self, uri: str) -> None:
-        if not uri.startswith(("http://", "https://")):
-            said = f"`{uri}` is no tracking server" if uri else "no tracking server is named"
-            raise ValueError(
-                f'{said}: give uri="http://HOST:5000" or set MLFLOW_TRACKING_URI; `mlflow server` starts one'
-            )
-        self.uri = uri.rstrip("/")
-        self._headers = {}
-        user, token = os.environ.get("MLFLOW_TRACKING_USERNAME"), os.environ.get("MLFLOW_TRACKING_TOKEN")
-        if user:
-            secret = f"{user}:{os.environ.get('MLFLOW_TRACKING_PASSWORD', '')}"
-            self._headers["Authorization"] = "Basic " + base64.b64encode(secret.encode()).decode()
-        elif token:
-            self._headers["Authorization"] = f"Bearer {token}"
-
-    def call(self, method: str, route: str, **fields: Any) -> dict[str, Any]:
-        """Calls a route of the REST interface."""
-        url, body = f"{self.uri}/api/2.0/mlflow/{route}", None
-        if method == "GET":
-            url += "?" + urllib.parse.urlencode(fields)
-        else:
-            body = json.dumps(fields).encode()
-        text = self._send(method, url, body, "application/json")
-        found: dict[str, Any] = json.loads(text or b"{}")
-        return found
-
-    def experiment(self, name: str) -> str:
-        """The id of an experiment, made if it is not there."""
-        try:
-            found = self.call("GET", "experiments/get-by-name", experiment_name=name)["experiment"]
-        except _Absent:
-            return str(self.call("POST", "experiments/create", name=name)["experiment_id"])
-        if found.get("lifecycle_stage") == "deleted":
-            raise SheafError(f"the experiment `{name}` was deleted in MLflow: restore it there, or name another one")
-        return str(found["experiment_id"])
-
-    def put(self, place: str, name: str, content: bytes) -> None:
-        """Writes an artifact where the server says that a run or model keeps its own."""
-        parts = urllib.parse.urlsplit(place)
-        if parts.scheme in ("", "file"):
-            file = Path(urllib.request.url2pathname(parts.path)) / name
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_bytes(content)
-            return
-        if parts.scheme != "mlflow-artifacts":
-            raise SheafError(
-                f"the experiment keeps artifacts at {place}, which only MLflow's own client writes: "
-                "start the server with --serve-artifacts (its default)"
-            )
-        # `mlflow-artifacts://HOST/…` names another server.
-        base = f"{self.uri.partition('://')[0]}://{parts.netloc}" if parts.netloc else self.uri
-        path = urllib.parse.quote(f"{parts.path.strip('/')}/{name}")
-        self._send("PUT", f"{base}/api/2.0/mlflow-artifacts/artifacts/{path}", content, "application/octet-stream")
-
-    def _send(self, method: str, url: str, body: bytes | None, kind: str) -> bytes:
-        request = urllib.request.Request(url, body, {**self._headers, "Content-Type": kind}, method=method)
-        try:
-            with urllib.request.urlopen(request, timeout=120) as answer:
-                text: bytes = answer.read()
-                return text
-        except urllib.error.HTTPError as error:
-            said = error.read().decode("utf-8", "replace")
-            kind_of = _Absent if error.code == 404 else SheafError
-            raise kind_of(f"MLflow refuses {method} {url}: {error.code} {said[:500]}") from None
-        except urllib.error.URLError as error:
-            raise SheafError(f"MLflow cannot be reached at {self.uri}: {error.reason}") from None
-
-
 class _Loaded:
     """A model as MLflow calls it."""
 
     def __init__(self, file: str) -> None:
-        place = tempfile.mkdtemp(prefix="sheaf-mlflow-")
-        atexit.register(shutil.rmtree, place, True)
-        taken = call_json(["models", "import", file, "--store", place])
-        self._model = Model(f"{taken['name']}@{taken['version']}", place)
+        self._model = EmbeddedModel(Path(file).read_bytes())
+        self._is_prepared = takes_prepared_rows(self._model)
 
     def predict(self, model_input: Any, params: dict[str, Any] | None = None) -> Any:
         """Scores a frame: rows of the model's table, or prepared ones where it has several tables."""
-        tables = [table for table in self._model.record["job"].get("tables") or [] if not table.get("sql")]
-        return self._model.predict(model_input, prepared=len(tables) != 1 or None)
+        return self._model.predict(model_input, prepared=self._is_prepared)
 
 
 def _load_pyfunc(path: str) -> _Loaded:

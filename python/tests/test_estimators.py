@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import copy
+import os
+import pickle
 import subprocess
 import sys
+import tempfile
+import tracemalloc
 import unittest
 from pathlib import Path
 
+import lightgbm
 import numpy as np
-from sklearn import linear_model
+import pandas as pd
+from scipy import sparse
+from sklearn import cluster, linear_model, tree
 from sklearn.base import clone
 from sklearn.datasets import load_diabetes, load_iris
 from sklearn.exceptions import NotFittedError
+from sklearn.feature_selection import SelectFromModel
 from sklearn.model_selection import GridSearchCV, cross_val_score
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
@@ -71,6 +80,158 @@ class Estimators(Case):
         detector = estimators.IsolationForest(contamination=0.01, seed=1).fit(odd)
         self.assertEqual(detector.predict(odd)[-1], -1)
         self.assertEqual(int(np.argmin(detector.score_samples(odd))), len(rows))
+
+
+def blobs(classes: int, rows: int = 150) -> tuple[np.ndarray, np.ndarray]:
+    """Returns overlapping classes in four columns of different scales."""
+    random = np.random.default_rng(classes)
+    codes = random.integers(0, classes, rows)
+    return (random.normal(size=(classes, 4))[codes] + random.normal(size=(rows, 4))) * [1, 2, 0.5, 3], codes
+
+
+def logistic_pair(rows: int, weight_sum: float | None = None, **shared) -> tuple:
+    """Returns Sheaf's and scikit-learn's logistic regression with the same penalty, `C=1`."""
+    ours = estimators.LogisticRegression(l2=1 / (weight_sum or rows), standardization=False, **shared)
+    return ours, linear_model.LogisticRegression(tol=1e-10, max_iter=5000, **shared)
+
+
+class Classifiers(Case):
+    def test_class_weights_go_to_the_labels_that_they_name(self) -> None:
+        cases = [([5, -3], {5: 4}), ([False, True], {False: 3}), ([2, 10, 1], {1: 0.2, 10: 6})]
+        cases += [(["spam", "$ham", "Ünsure"], {"spam": 5, "$ham": 2}), ([2.0, 1.0], {2: 7})]
+        for labels, weights in cases:
+            with self.subTest(labels):
+                rows, codes = blobs(len(labels))
+                target = np.array(labels)[codes]
+                ours, theirs = logistic_pair(0, sum(weights.get(label, 1) for label in target), class_weight=weights)
+                ours.fit(rows, target), theirs.fit(rows, target)
+                np.testing.assert_array_equal(ours.classes_, theirs.classes_, strict=True)
+                np.testing.assert_allclose(ours.predict_proba(rows), theirs.predict_proba(rows), atol=1e-5)
+        with self.assertRaisesRegex(ValueError, r"the key 0, but the classes of y are \[1, 2\]"):
+            estimators.LogisticRegression(class_weight={0: 2}).fit(rows, codes + 1)
+
+    def test_coefficients_and_decision_function(self) -> None:
+        for classes in (2, 3):
+            rows, codes = blobs(classes)
+            frame = pd.DataFrame(rows, columns=["z", "intercept", "a", "m"])
+            ours, theirs = (one.fit(frame, codes) for one in logistic_pair(len(rows)))
+            # Two classes have one row of coefficients, which is a vector here.
+            np.testing.assert_allclose(ours.coef_, theirs.coef_.squeeze(), atol=1e-5, strict=True)
+            np.testing.assert_allclose(ours.intercept_, theirs.intercept_.squeeze(), atol=1e-5)
+            # Far from the training rows, the probabilities round to 0 and 1.
+            far = frame * 100
+            np.testing.assert_allclose(ours.decision_function(far), theirs.decision_function(far), atol=0.02)
+            np.testing.assert_array_equal(ours.predict(rows), theirs.predict(frame))
+            np.testing.assert_array_equal(ours.predict(frame[["a", "m", "z", "intercept"]]), theirs.predict(frame))
+
+    def test_a_pickle_needs_neither_the_store_nor_the_session(self) -> None:
+        rows, codes = blobs(3)
+        fitted = make_pipeline(StandardScaler(), estimators.RandomForestClassifier(trees=3)).fit(rows, codes)
+        expected = fitted.predict_proba(rows)
+        np.testing.assert_array_equal(copy.deepcopy(copy.deepcopy(fitted)).predict_proba(rows), expected)
+        stored = pickle.dumps((fitted, rows))
+        os.rename(".sheaf", "moved")
+        self.addCleanup(os.rename, "moved", ".sheaf")
+        script = "import pickle, sys; m, x = pickle.load(sys.stdin.buffer); print(m.predict_proba(x).tobytes().hex())"
+        env = os.environ | {"PYTHONPATH": str(Path(estimators.__file__).parents[1])}
+        with tempfile.TemporaryDirectory() as elsewhere:
+            output = subprocess.check_output([sys.executable, "-c", script], input=stored, cwd=elsewhere, env=env)
+            self.assertEqual(os.listdir(elsewhere), [])
+        self.assertEqual(output.decode().strip(), expected.tobytes().hex())
+
+
+class Inputs(Case):
+    def test_a_wide_sparse_matrix_stays_sparse(self) -> None:
+        random = np.random.default_rng(5)
+        rows = sparse.random_array((600, 50_000), density=4e-4, format="csr", dtype=np.float32, rng=random)
+        target = random.integers(0, 2, 600)
+        ours, theirs = logistic_pair(600)
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        probabilities = ours.fit(rows, target).predict_proba(rows.tocoo())
+        # The dense matrix has 120 MB.
+        self.assertLess(tracemalloc.get_traced_memory()[1], 30e6)
+        tracemalloc.stop()
+        theirs.fit(rows.astype(np.float64), target)
+        np.testing.assert_allclose(probabilities, theirs.predict_proba(rows), atol=1e-5)
+        np.testing.assert_allclose(ours.coef_, theirs.coef_[0], atol=1e-5)
+
+    def test_sparse_and_dense_rows_give_the_same_model(self) -> None:
+        random = np.random.default_rng(6)
+        dense = random.poisson(0.3, (300, 70))
+        target = dense @ random.normal(size=70) + random.normal(size=300)
+        for estimator in (estimators.LinearRegression(l2=0.1), estimators.GradientBoostingRegressor(trees=3)):
+            expected = clone(estimator).fit(dense, target).predict(dense)
+            fitted = estimator.fit(sparse.csc_matrix(dense), target)
+            np.testing.assert_allclose(fitted.predict(sparse.csr_array(dense)), expected, atol=1e-6)
+            np.testing.assert_allclose(fitted.predict(dense), expected, atol=1e-6)
+
+    def test_categories_as_in_lightgbm(self) -> None:
+        random = np.random.default_rng(7)
+        codes = random.integers(0, 9, 1800)
+        target = np.isin(codes, [0, 4, 7]) * 2.0
+        for values in (codes * 11, codes / 4):
+            frame = pd.DataFrame({"$shop": pd.Categorical(values), "noise": random.random(1800)})
+            shared = {"n_estimators": 1, "num_leaves": 2, "learning_rate": 1}
+            expected = lightgbm.LGBMRegressor(**shared, verbose=-1, n_jobs=1).fit(frame, target).predict(frame)
+            boosted = estimators.GradientBoostingRegressor(**shared).fit(frame, target)
+            np.testing.assert_allclose(boosted.predict(frame), expected, atol=0.05)
+            np.testing.assert_allclose(boosted.predict(frame.to_numpy(float)), expected, atol=0.05)
+        np.testing.assert_allclose(estimators.LinearRegression().fit(frame, target).predict(frame), target, atol=1e-6)
+
+    def test_a_model_of_integers_scores_fractions(self) -> None:
+        fitted = estimators.LinearRegression().fit([[1], [2], [4]], [3, 5, 9])
+        np.testing.assert_allclose(fitted.predict([[0.5]]), [2])
+
+
+class Parameters(Case):
+    def test_early_stopping_as_in_lightgbm(self) -> None:
+        random = np.random.default_rng(8)
+        rows = random.integers(0, 20, (500, 3)).astype(float)
+        target = rows[:, 0] + random.normal(0, 6, 500)
+        train, valid = (rows[:300], target[:300]), [(rows[300:], target[300:])]
+        shared = {"n_estimators": 60, "num_leaves": 8, "learning_rate": 0.3}
+        theirs = lightgbm.LGBMRegressor(**shared, verbose=-1, n_jobs=1)
+        theirs.fit(
+            *train, eval_X=rows[300:], eval_y=target[300:], callbacks=[lightgbm.early_stopping(3, verbose=False)]
+        )
+        ours = estimators.GradientBoostingRegressor(**shared, early_stopping=3).fit(*train, eval_set=valid)
+        self.assertEqual(ours.n_iter_, theirs.best_iteration_)
+        np.testing.assert_allclose(ours.predict(train[0]), theirs.predict(train[0]), atol=1e-3)
+        self.assertLess(ours.set_params(early_stopping=True).fit(*train).n_iter_, 60)
+        with self.assertRaisesRegex(ValueError, "eval_set has the class 2"):
+            estimators.MLPClassifier().fit(rows[:2], [0, 1], eval_set=(rows[:2], [1, 2]))
+
+    def test_aliases(self) -> None:
+        rows, codes = blobs(2)
+        forest = estimators.RandomForestClassifier
+        hashes = [
+            clone(one).fit(rows, codes).model_.record["sha256"]
+            for one in (
+                forest(trees=2, max_depth=3, seed=4),
+                forest(numTrees=2, random_state=4).set_params(maxDepth=3),
+                forest(n_estimators=2, max_depth=3, random_state=5),
+            )
+        ]
+        self.assertEqual(hashes[0], hashes[1])
+        self.assertNotEqual(hashes[0], hashes[2])
+        with self.assertRaisesRegex(ValueError, "'trees' and 'n_estimators' are the same parameter"):
+            forest(trees=2, n_estimators=3).fit(rows, codes)
+        with self.assertRaisesRegex(ValueError, r"(?s)`C` is not a parameter.*--> LogisticRegression.*`l2: 1/"):
+            estimators.LogisticRegression(C=2).fit(rows, codes)
+
+    def test_feature_importances_and_centres(self) -> None:
+        random = np.random.default_rng(9)
+        frame = pd.DataFrame(random.integers(0, 10, (300, 4)), columns=["d", "c", "b", "a"])
+        target = 3 * frame.c - 2 * frame.a + random.normal(size=300)
+        ours = estimators.DecisionTreeRegressor(max_depth=3).fit(frame, target)
+        theirs = tree.DecisionTreeRegressor(max_depth=3, random_state=0).fit(frame, target)
+        np.testing.assert_allclose(ours.feature_importances_, theirs.feature_importances_, atol=1e-5)
+        self.assertEqual(SelectFromModel(ours, prefit=True).get_support().tolist(), [False, True, False, True])
+        frame["c"] += np.arange(300) % 2 * 50
+        ours, theirs = estimators.KMeans(n_clusters=2).fit(frame), cluster.KMeans(2, random_state=0).fit(frame)
+        np.testing.assert_allclose(ours.cluster_centers_[ours.labels_], theirs.cluster_centers_[theirs.labels_], 1e-6)
+        self.assertAlmostEqual(ours.inertia_ / theirs.inertia_, 1, places=6)
 
 
 if __name__ == "__main__":

@@ -107,7 +107,7 @@ class Jobs(Case):
             returns(orders()).run({"train.algorithm": "logistic_regresion"})
         text = str(caught.exception)
         self.assertIn("logistic_regression", text)
-        self.assertRegex(text, r"job-\w+\.yaml:\d+:\d+\n")
+        self.assertRegex(text, r"--> sheaf\.Job\(train=\.\.\.\)\n")
         job = returns(orders())
         job._sections["evaluate"] = {"limits": {"test.auc": {"min": 0.9999}}}
         with self.assertRaises(sheaf.Broken) as broken:
@@ -118,7 +118,7 @@ class Jobs(Case):
         twice = pd.DataFrame([[1, 2]], columns=["a", "a"])
         with self.assertRaisesRegex(ValueError, "several columns called 'a'"):
             sheaf.sql("SELECT * FROM t", t=twice)
-        with self.assertRaisesRegex(TypeError, "no frame"):
+        with self.assertRaisesRegex(TypeError, "frame or a 2-D array"):
             sheaf.sql("SELECT * FROM t", t=np.zeros(3))
         with self.assertRaisesRegex(ValueError, "cannot read the frame"):
             sheaf.sql("SELECT * FROM t", t=orders(), on=sheaf.Cluster("prod"))

@@ -1,0 +1,59 @@
+"""Reads the fitted parameters of a model from the file that `sheaf models export --format sheaf` writes."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True)
+class LinearTerms:
+    """The terms of a linear model on the scale of its input, with one row for each score."""
+
+    names: list[str]
+    coefficients: list[list[float]]
+    intercepts: list[float]
+    is_sparse: bool
+
+
+def read_artifact(exported: bytes) -> dict[str, Any]:
+    """Returns the stored feature pipeline and model."""
+    packed = json.loads(exported)
+    artifact: dict[str, Any] = json.loads(packed["documents"][packed["record"]["artifact"]])
+    return artifact
+
+
+def linear_terms(artifact: dict[str, Any]) -> LinearTerms:
+    """Returns all terms of a linear or softmax model. The model's record lists only the largest of a wide one."""
+    names: list[str] = []
+    shifts: list[float] = []
+    scales: list[float] = []
+    is_sparse = False
+    for feature in artifact["pipeline"]["schema"]["features"]:
+        name, ((kind, details),) = feature["name"], feature["kind"].items()
+        if kind == "numeric":
+            own = [name]
+        elif kind == "sparse":
+            own = [f"{name}[{slot}]" for slot in range(details["width"])]
+        else:
+            own = [f"{name}={slot}" for slot in details["names"]]
+        is_sparse |= kind == "sparse"
+        names += own
+        shifts += [details.get("shift", 0.0)] * len(own)
+        scales += [details.get("scale", 1.0)] * len(own)
+
+    model = artifact["model"]
+    if "softmax" in model:
+        stored = list(zip(model["softmax"]["intercepts"], model["softmax"]["coefficients"], strict=True))
+    else:
+        stored = [(model["linear"]["intercept"], model["linear"]["coefficients"])]
+
+    # The stored coefficients apply to `(x - shift) * scale`.
+    coefficients, intercepts = [], []
+    for intercept, row in stored:
+        coefficients.append([value * scale for value, scale in zip(row, scales, strict=True)])
+        for value, shift in zip(coefficients[-1], shifts, strict=True):
+            intercept -= value * shift
+        intercepts.append(intercept)
+    return LinearTerms(names, coefficients, intercepts, is_sparse)

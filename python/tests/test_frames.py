@@ -1,0 +1,95 @@
+"""Frames keep their columns, index and types on the way into queries and jobs. pandas gives the expected values."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import unittest
+import warnings
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+from test_sheaf import Case
+
+import sheaf
+
+STUMP = {"algorithm": "decision_tree", "task": "regression", "max_leaves": 2}
+
+
+def stores(rows: int = 240) -> pd.DataFrame:
+    """Returns rows whose target depends on a scattered set of codes, which no threshold can separate."""
+    random = np.random.default_rng(11)
+    code = random.integers(0, 12, rows)
+    return pd.DataFrame(
+        {"code": pd.Categorical(code), "noise": random.random(rows), "y": np.isin(code, [1, 4, 9]) * 5.0}
+    )
+
+
+class Queries(Case):
+    def test_rows_with_different_keys(self) -> None:
+        rows = [{"a": 1}, {"c": "x"}, {"b": 2.5, "a": 3}]
+        found = sheaf.sql("SELECT * FROM t ORDER BY a NULLS LAST", t=rows).to_pandas()
+        pd.testing.assert_frame_equal(found, pd.DataFrame(rows).sort_values("a", ignore_index=True), check_dtype=False)
+
+    def test_a_named_index_periods_and_intervals(self) -> None:
+        days = pd.date_range("2025-11-20", periods=60)
+        frame = pd.DataFrame({"month": days.to_period("M"), "band": pd.cut(np.arange(60) % 7, [-1, 2, 9]), "n": 1})
+        grouped = frame.groupby(["month", "band"], observed=True).sum()
+        query = "SELECT CAST(month AS DATE) AS month, band, n FROM t ORDER BY month, band"
+        expected = [(month.start_time.date(), str(band), n) for (month, band), n in grouped["n"].items()]
+        self.assertEqual([tuple(row.values()) for row in sheaf.sql(query, t=grouped).to_pylist()], expected)
+        self.assertEqual(sheaf.sql("SELECT * FROM t", t=frame[["n"]].iloc[::2]).column_names, ["n"])
+
+
+class Jobs(Case):
+    def test_integer_categories_are_categories(self) -> None:
+        frame = stores()
+        with_missing = frame.assign(code=frame.code.astype(float).mask(frame.code == 0).astype("category"))
+        for rows, sections in [(frame, {}), (with_missing, {"prepare": "SELECT code, y FROM t"})]:
+            model = sheaf.Job(tables={"t": rows}, columns={"target": "y"}, train=STUMP, **sections).run().model
+            np.testing.assert_allclose(model.predict(rows)["prediction"], frame.y, atol=1e-6)
+
+    def test_a_saved_job_declares_categories_once_and_only_for_features(self) -> None:
+        frame = stores().assign(other=lambda rows: rows.code, dropped=lambda rows: rows.code)
+        job = sheaf.Job(
+            tables={"t": frame.assign(y=frame.y.astype(int).astype("category"))},
+            prepare="SELECT * EXCLUDE (dropped) FROM t",
+            columns={"target": "y", "categorical": "other"},
+            features=[{"one_hot": "*"}],
+            train={"algorithm": "linear_regression"},
+        )
+        self.assertIn("categorical: [other, code]", job.save("saved.yaml").read_text())
+
+    def test_a_job_file_is_not_changed_but_warns(self) -> None:
+        text = "version: 1\nname: f\ntables: {t: none.parquet}\ntrain: {algorithm: linear_regression, target: y}\n"
+        Path("file.yaml").write_text(text)
+        with self.assertWarnsRegex(UserWarning, "`code` is a category in the frame"):
+            sheaf.Job("file.yaml", tables={"t": stores()}).plan()
+        Path("file.yaml").write_text(text + "features: [{one_hot: code}]\n")
+        with warnings.catch_warnings(action="error", category=UserWarning):
+            sheaf.Job("file.yaml", tables={"t": stores()}).plan()
+
+    def test_an_index_is_a_column_only_if_the_job_mentions_it(self) -> None:
+        frame = stores()[["noise", "y"]].rename_axis("serial")
+        unused = sheaf.Job(tables={"t": frame}, columns={"target": "y"}, train=STUMP)
+        self.assertEqual(unused.prepared(limit=1).column_names, ["noise", "y"])
+        frame = frame.assign(y=frame.index * 3.0)
+        train = {"algorithm": "linear_regression", "target": "y"}
+        model = sheaf.Job(tables={"t": frame}, prepare="SELECT serial, y FROM t", train=train).run().model
+        np.testing.assert_allclose(model.predict(frame[::-7])["prediction"], frame.y[::-7], atol=1e-6)
+
+    def test_messages_name_the_argument_instead_of_a_temporary_file(self) -> None:
+        job = sheaf.Job(tables={"t": stores()[["noise", "y"]]}, prepare="SELECT y,\n  nois FROM t")
+        with self.assertRaises(sheaf.InvalidJob) as caught:
+            job.prepared()
+        self.assertRegex(str(caught.exception), r"--> sheaf.Job\(prepare=\.\.\.\)\n.*\n +\| +nois FROM t\n +\| +\^{4}")
+        job = sheaf.Job(tables={"t": stores()}, columns={"target": "y"}, train=STUMP | {"max_bin": 9})
+        with contextlib.redirect_stderr(io.StringIO()) as notes:
+            job.plan()
+        self.assertRegex(notes.getvalue(), r"sheaf.Job\(train=\.\.\.\): `max_bin`")
+        self.assertNotIn(".yaml", notes.getvalue() + str(caught.exception))
+
+
+if __name__ == "__main__":
+    unittest.main()
