@@ -59,6 +59,8 @@ fn words(line: &str) -> Vec<&str> {
 struct Hook {
     url: String,
     is_down: AtomicBool,
+    /// Makes the webhook answer the next request with 400.
+    rejects_next: AtomicBool,
     refused: AtomicUsize,
     taken: Mutex<Vec<Value>>,
 }
@@ -81,6 +83,8 @@ impl Hook {
         let status = if self.is_down.load(Ordering::SeqCst) {
             self.refused.fetch_add(1, Ordering::SeqCst);
             "503 Service Unavailable"
+        } else if self.rejects_next.swap(false, Ordering::SeqCst) {
+            "400 Bad Request"
         } else {
             self.taken.lock().unwrap().push(alert);
             "200 OK"

@@ -156,6 +156,9 @@ fn rows_are_appended_to_what_is_in_a_store() {
         let there = with(sheaf.command(&count), &tools).succeeded().stdout;
         assert_eq!(there, format!("n\n{}\n", times * scored.json()["rows"]["scored"].as_u64().unwrap()), "{mode}");
     }
+    let query = ["sql", "SELECT 1 AS a, 'b' AS b", "--to", "s3://lake/results/one.csv", "--workers", "1"];
+    with(sheaf.command(&query), &tools).succeeded();
+    assert_eq!(std::fs::read_to_string(buckets.file("results/one.csv")).unwrap(), "a,b\n1,b\n");
     let refused = with(
         sheaf.command(&[&predict[..], &["append"]].concat()),
         &[("AWS_ENDPOINT_URL", &endpoint), ("AWS_ALLOW_HTTP", "true"), ("HOME", "/nowhere")],

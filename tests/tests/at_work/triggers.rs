@@ -115,6 +115,25 @@ fn files_that_come_while_nobody_looks_are_found_and_an_alert_waits_for_its_webho
 }
 
 #[test]
+fn a_rejected_alert_is_dropped_and_the_next_one_is_delivered() {
+    let hook = Hook::start();
+    hook.rejects_next.store(true, Ordering::SeqCst);
+    let mut cluster = cluster(&["--alerts", &hook.url]);
+    cluster.announce(&["an alert was dropped"]);
+    cluster.write("bad.yaml", &light("bad", "prepare: SELECT nothing FROM rows"));
+    let (when, _) = past_days(1);
+    for name in ["first", "second"] {
+        let add = [vec!["triggers", "add", name, "bad.yaml"], when.iter().map(String::as_str).collect()].concat();
+        cluster.run(&add).succeeded();
+        firings(&mut cluster, name, 1);
+    }
+    let delivered = cluster.until("an alert", |_| hook.taken.lock().unwrap().first().cloned());
+    assert_eq!(delivered["subject"], "second");
+    assert!(cluster.log().contains("rejected the alert with 400"));
+    cluster.finish();
+}
+
+#[test]
 fn what_is_skipped_or_refused_is_said() {
     let hook = Hook::start();
     let mut cluster = cluster(&["--alerts", &hook.url]);
