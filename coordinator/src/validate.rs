@@ -7,7 +7,7 @@ mod existing;
 pub mod monitor;
 mod outputs;
 mod search;
-mod sections;
+pub mod sections;
 mod warm;
 
 use arrow_schema::SchemaRef;

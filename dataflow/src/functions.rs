@@ -5,6 +5,7 @@
 
 mod aggregates;
 pub(crate) mod arithmetic;
+pub(crate) mod as_trained;
 pub(crate) mod ascending;
 mod dates;
 pub(crate) mod extremes;
@@ -50,6 +51,7 @@ pub(crate) fn all(now_ns: i64) -> Vec<ScalarUDF> {
     let random = RANDOM.map(|name| ScalarUDF::from(Refused { name }));
     let ours = [
         ScalarUDF::from(arithmetic::Calculate),
+        ScalarUDF::from(as_trained::AsTrained),
         ScalarUDF::from(from_text::FromText),
         ScalarUDF::from(hash_random::HashRandom),
         ScalarUDF::from(in_range::TimeInRange),

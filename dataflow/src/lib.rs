@@ -4,6 +4,7 @@
 pub mod checks;
 pub mod condition;
 mod confine;
+pub mod convert;
 pub mod dataset;
 pub mod delta;
 pub mod described;

@@ -2,6 +2,7 @@
 //! supported, before any row is read. What is wrong with the job is said here, in a second and not in an hour.
 
 mod general;
+mod libsvm;
 mod lone;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use crate::dataset::{self, Dataset, FORMAT, Source, View};
 use crate::error::DataError;
 use crate::reading::{self, BY_FIRST_RULES};
 use crate::rowwise::Rowwise;
+use crate::sql::scoring::{self, JobQuery};
 use crate::sql::{self, Query, QueryShape, TableShape, ViewText};
 use crate::stores::Stores;
 use crate::table::{self, OpenTable, Question};
@@ -21,7 +23,7 @@ use crate::types::{self, ColumnSpec};
 
 pub use general::General;
 pub use lone::Lone;
-use sheaf_job::{ErrorKind, Job, JobError};
+use sheaf_job::{ErrorKind, Format, Job, JobError};
 
 /// What deserves attention where rows are materialised without a key and split: said here where the query engine computes them, and
 /// by whoever counts where a filter keeps so little that the rest is written once.
@@ -125,43 +127,37 @@ fn without_target(error: DataError, job: &Job) -> DataError {
 
 /// A job's query, and what it may read.
 struct Read {
-    /// Its place in the job file.
-    path: String,
-    text: String,
-    views: Vec<ViewText>,
+    query: JobQuery,
     open: Vec<(String, OpenTable)>,
 }
 
 impl Read {
     async fn open(job: &Job, stores: &Stores, now_ns: i64) -> Result<Self, DataError> {
-        let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
-        let (mut of_files, mut views) = (Vec::new(), Vec::new());
+        let query = JobQuery::new(job)?;
         for (i, table) in job.tables.iter().enumerate() {
             if !table.again && job.tables[..i].iter().any(|t| t.name == table.name) {
                 return Err(JobError::at(format!("tables.{}", table.name), "the table name stands twice").into());
             }
-            match &table.sql {
-                Some(sql) => views.push(View { name: table.name.clone(), sql: sql.clone(), again: table.again }),
-                None => of_files.push(table),
-            }
         }
-        let (path, text) = match &job.prepare {
-            Some(text) => ("prepare".to_owned(), text.clone()),
-            None => (format!("tables.{}", last.name), sql::whole_table(&last.name)),
-        };
-        let texts = sql::view_texts(&views);
-        let question = Question { sql: &text, views: &texts, params: &job.params, now_ns, whole: checked(job) };
-        let open = table::open_for(stores, &of_files, &question).await?;
-        Ok(Self { path, text, views: texts, open })
+        let of_files: Vec<_> = job.tables.iter().filter(|table| table.sql.is_none()).collect();
+        let question = Question { sql: &query.text, views: &query.views, params: &job.params, now_ns, whole: checked(job) };
+        let mut open = table::open_for(stores, &of_files, &question).await?;
+        libsvm::add_absent_features(job, &mut open);
+        Ok(Self { query, open })
     }
 }
 
 /// `shuffled`: the query engine writes the rows, in the order of what they hold.
 async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> Result<Planned, DataError> {
-    let Read { path, text, views: texts, mut open } = Read::open(job, stores, now_ns).await?;
+    let Read { query: mut adapted, mut open } = Read::open(job, stores, now_ns).await?;
     let shapes: Vec<_> = open.iter().map(|(name, table)| shape(name, table)).collect();
     let session = stores.session(now_ns);
-    let query = sql::plan(&session, &shapes, &texts, &text, &job.params, now_ns, &path).await?.unordered(&path);
+    let json_tables: Vec<&str> =
+        open.iter().filter(|(_, table)| table.format == Format::Json).map(|(name, _)| name.as_str()).collect();
+    let input_warnings = scoring::adapt(&session, job, (&shapes, &json_tables), &mut adapted, now_ns).await;
+    let JobQuery { path, text, views: texts } = adapted;
+    let mut query = sql::plan(&session, &shapes, &texts, &text, &job.params, now_ns, &path).await?.unordered(&path);
+    query.warnings.extend(input_warnings);
     if query.tables.is_empty() {
         return Err(JobError::at(path, "the query reads no table of the job").hint("SELECT … FROM one of `tables`").into());
     }
@@ -189,7 +185,7 @@ async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> R
     let (_, table) = open.swap_remove(used);
     let compiled = compile(&session, &query, &table, &path)?;
     check_key(job, &compiled.schema)?;
-    let dataset = document(job, &query, &compiled, (read, table), views, now_ns)?;
+    let dataset = document(job, &query, &compiled, (read, table), (text, views), now_ns)?;
     // The query engine has taken all that is not plain Parquet.
     let needs = if query.filtered() { Needs::Count } else { Needs::Nothing };
     dataset.check_rows()?;
@@ -249,7 +245,7 @@ fn document(
     query: &Query,
     compiled: &Rowwise,
     (read, table): (&str, OpenTable),
-    views: Vec<View>,
+    (text, views): (String, Vec<View>),
     now_ns: i64,
 ) -> Result<Dataset, DataError> {
     let params = job.params.iter().filter(|(name, _)| query.params.contains(*name));
@@ -260,7 +256,8 @@ fn document(
         source: table.source,
         files: table.files,
         table_columns: table.columns,
-        sql: job.prepare.clone(),
+        // Scoring may have rewritten the query, even that of a job without `prepare`.
+        sql: (job.prepare.is_some() || job.scoring.is_some()).then_some(text),
         views,
         params: params.map(|(name, value)| (name.clone(), value.clone())).collect(),
         now_ns: query.uses_now.then_some(now_ns),

@@ -8,7 +8,6 @@ use sheaf_job::reading::Rules;
 use sheaf_job::{CsvOptions, DateOrder, Format, Job, Table};
 
 use crate::dataset::{Dataset, Source};
-pub use crate::text::value::fields;
 use crate::types::ColumnSpec;
 
 /// How a table was read.

@@ -3,8 +3,10 @@
 
 mod counted;
 mod details;
+mod input;
 mod passing;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, UInt32Array};
@@ -12,7 +14,8 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use details::Columns;
-pub use passing::{Passing, WholeTable};
+pub use input::{pipeline_features, set_input, training_spelling};
+pub use passing::{Passing, WholeTable, flatten_structs};
 use serde::{Deserialize, Serialize};
 use sheaf_job::Details;
 use sheaf_job::features::frame::meant;
@@ -121,6 +124,7 @@ impl Scorer {
         unambiguous(&fields)?;
         Ok(CompiledScorer {
             inputs: self.inputs(),
+            input_types: self.pipeline.typed_inputs().into_iter().collect(),
             opened: self.model.open(&features),
             model: self.model.clone(),
             features,
@@ -137,6 +141,8 @@ impl Scorer {
 /// A [`Scorer`] ready for batches; shared by threads.
 pub struct CompiledScorer {
     inputs: Vec<String>,
+    /// The type that each feature column had in training.
+    input_types: HashMap<String, Type>,
     model: Model,
     opened: Box<dyn Score>,
     features: ShardSchema,

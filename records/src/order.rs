@@ -2,7 +2,9 @@
 //! an existing model comes to is said here, for all who plan or run it.
 
 use serde::{Deserialize, Serialize};
-use sheaf_job::{Details, Evaluate, Format, Job, JobError, Mode, Param, PredictSection, Roles, Table, Write};
+use sheaf_dataflow::pipeline::Pipeline;
+use sheaf_dataflow::score::{pipeline_features, set_input};
+use sheaf_job::{Details, Evaluate, Format, Job, JobError, LabelUse, Mode, Param, PredictSection, Roles, Table, Write};
 
 use crate::output::Target;
 use crate::registry::Record;
@@ -115,17 +117,26 @@ pub struct Existing {
 
 impl Existing {
     /// The job with a model's tables, prepare and columns where it has none of its own.
-    pub fn new(job: &Job, reference: &str, record: &Record) -> Self {
+    pub fn new(job: &Job, reference: &str, record: &Record, pipeline: &Pipeline) -> Self {
         let model = ModelId::of(reference, record);
         let (monitors, mut job) = (job.monitor.is_some() && job.predict.is_none(), with_model(job, &record.remembered_job()));
-        if monitors {
-            job.prepare = sheaf_dataflow::sql::at_work::before_labels(&job);
-        }
         if monitors && job.evaluate == Evaluate::default() {
             let Evaluate { metrics, own, .. } = record.job.evaluate.clone();
             job.evaluate = Evaluate { metrics, own, ..Evaluate::default() };
         }
-        Self { job, model, monitors }
+        let mut existing = Self { job, model, monitors };
+        let scores_only = monitors || (existing.job.predict.is_some() && !existing.evaluates());
+        let labels = if scores_only { LabelUse::Optional } else { LabelUse::Required };
+        // A job with SQL of its own says itself how its tables are read and which rows it scores.
+        let has_own_sql = !same_sql(&existing.job, &record.job);
+        if monitors || !has_own_sql {
+            let read = if has_own_sql { &[][..] } else { &record.tables[..] };
+            set_input(&mut existing.job, read, &pipeline_features(pipeline), labels);
+        }
+        if let (Some(input), true) = (&mut existing.job.scoring, existing.job.write != Write::default()) {
+            input.keep.extend(existing.job.columns.target.clone());
+        }
+        existing
     }
 
     /// Whether the model is measured: the job asks for it, or for nothing else.
@@ -140,6 +151,10 @@ impl Existing {
         let (Some(monitor), Some(target)) = (&self.job.monitor, &self.job.columns.target) else { return Ok(None) };
         let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
         let mut job = Job { checks: Vec::new(), evaluate: monitor.with_labels(self.job.evaluate.clone()), ..self.job.clone() };
+        if let (Some(input), None) = (&mut job.scoring, &monitor.labels) {
+            // The rows' own labels count only where they would have counted in training.
+            input.labels = LabelUse::Required;
+        }
         let whole = job.tables.last().map(|table| format!("SELECT * FROM {}", quoted(&table.name)));
         job.tables.push(Table::view(PREPARED, job.prepare.take().or(whole).unwrap_or_default()));
         let (label, key) = (quoted(target), job.columns.key.iter().map(|name| quoted(name)).collect::<Vec<_>>());
@@ -264,6 +279,12 @@ fn with_model(job: &Job, model: &Job) -> Job {
     }
 }
 
+/// Returns whether a job has the model's `prepare` and no views other than the model's.
+fn same_sql(job: &Job, model: &Job) -> bool {
+    let is_the_models = |view: &Table| model.tables.iter().any(|known| known.name == view.name && known.sql == view.sql);
+    job.prepare == model.prepare && job.tables.iter().filter(|table| table.sql.is_some()).all(is_the_models)
+}
+
 fn roles(own: &Roles, model: &Roles) -> Roles {
     let one = |own: &Option<String>, model: &Option<String>| own.clone().or_else(|| model.clone());
     let several = |own: &Vec<String>, model: &Vec<String>| if own.is_empty() { model.clone() } else { own.clone() };
@@ -321,6 +342,17 @@ fn scored(job: &Job, section: &PredictSection) -> Result<Job, JobError> {
     {
         return Err(unknown("predict.from", from, job));
     }
+    if let (Some(input), None) = (&mut scored.scoring, &section.from) {
+        // A training job that names no other tables scores the rows that it has prepared.
+        let has_new_rows = job.model.is_some() || !section.tables.is_empty();
+        input.labels = if has_new_rows { LabelUse::Optional } else { LabelUse::Required };
+        input.keep.clone_from(&section.keep);
+        if section.filter.is_some() && has_new_rows {
+            // The condition is applied on top of the model's query, and so is never taken for a filter on the label.
+            scored.prepare = Some(input.query.clone());
+            input.keep.extend(job.columns.target.clone());
+        }
+    }
     let base = match (&section.from, &section.filter, scored.prepare.take()) {
         (Some(from), _, _) => from.clone(),
         (None, Some(_), Some(prepare)) => {
@@ -338,6 +370,10 @@ fn scored(job: &Job, section: &PredictSection) -> Result<Job, JobError> {
         Some(condition) => format!("{rows} WHERE (\n{condition}\n)"),
         None => rows,
     });
+    if let (Some(input), Some(_), Some(query)) = (&mut scored.scoring, &section.from, &scored.prepare) {
+        // The job chose these rows for scoring, so all of their filters stay.
+        (input.query, input.labels) = (query.clone(), LabelUse::Required);
+    }
     Ok(scored)
 }
 

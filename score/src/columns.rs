@@ -1,36 +1,38 @@
-//! Columns as a request has them, in the types that a model was trained with. What would have to be guessed is refused.
+//! The columns of a request as Arrow arrays. [`sheaf_dataflow::convert`] gives them the types of training.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, ListArray, RecordBatch, StringArray, new_null_array,
+    Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, ListArray, RecordBatch, StringArray, UInt64Array,
 };
-use arrow::compute::{CastOptions, cast_with_options};
+use arrow::compute::{CastOptions, cast_with_options, interleave};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type};
-use arrow::error::ArrowError;
 use serde_json::Value;
-use sheaf_dataflow::{reading, types};
+use sheaf_dataflow::convert::{ConversionError, convert};
 use sheaf_job::CsvOptions;
-use sheaf_records::fault::Fault;
+use sheaf_records::fault::{Fault, Kind};
 
-/// Floats up to here hold every whole number.
-const WHOLE: f64 = 9_007_199_254_740_992.0;
-/// Characters of a value that a message shows.
-const SHOWN: usize = 60;
-
-/// Rows that somebody sent.
+/// The rows of a request.
 pub enum Given {
-    /// Values by column, equally many in each.
+    /// JSON values by column, equally many in each. The fields of objects are columns too: `user.age` is `user_age`.
     Values(BTreeMap<String, Vec<Value>>),
-    /// The same of delimited text: texts, which mean what they meant in the files of training.
+    /// The fields of a CSV body by column, as strings.
     Fields(BTreeMap<String, Vec<Value>>),
-    /// A batch.
+    /// An Arrow batch without struct columns.
     Batch(RecordBatch),
 }
 
+/// How the table that a model was trained on was written.
+pub(crate) struct TrainingFormat {
+    /// How values were spelled in text.
+    pub spelling: CsvOptions,
+    /// Whether it was JSON. There, a null field may be left out, and a text column may hold numbers and booleans.
+    pub is_json: bool,
+}
+
 impl Given {
-    /// How many.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         match self {
             Given::Values(columns) | Given::Fields(columns) => columns.values().next().map_or(0, Vec::len),
@@ -40,12 +42,12 @@ impl Given {
 
     pub(crate) fn has(&self, name: &str) -> bool {
         match self {
-            Given::Values(columns) | Given::Fields(columns) => columns.contains_key(name),
+            Given::Values(columns) | Given::Fields(columns) => columns.contains_key(name) || !spellings(columns, name).is_empty(),
             Given::Batch(batch) => batch.column_by_name(name).is_some(),
         }
     }
 
-    /// Names of the columns.
+    /// Returns the names of the top-level columns.
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {
             Given::Values(columns) | Given::Fields(columns) => columns.keys().map(String::as_str).collect(),
@@ -53,93 +55,146 @@ impl Given {
         }
     }
 
-    /// The column of a field in its type, if it is there.
-    pub(crate) fn column(&self, field: &Field, text: &CsvOptions) -> Option<Result<ArrayRef, String>> {
+    /// Returns the column for a field in the field's type, or `None` if the request lacks it.
+    pub(crate) fn column(&self, field: &Field, format: &TrainingFormat) -> Result<Option<ArrayRef>, Fault> {
         let (name, to) = (field.name(), field.data_type());
-        let column = match self {
-            Given::Values(columns) => of_values(columns.get(name)?, to),
-            Given::Fields(columns) => {
-                let texts: ArrayRef = Arc::new(columns.get(name)?.iter().map(Value::as_str).collect::<StringArray>());
-                reading::fields(&texts, name, to, text)
+        let converted = match self {
+            Given::Values(columns) => {
+                let Some(values) = merge(name, spellings(columns, name))? else { return Ok(None) };
+                return convert_json(field, &values, format).map(Some);
             }
-            Given::Batch(batch) => of_array(batch.column_by_name(name)?, to),
+            Given::Fields(columns) => {
+                let Some(fields) = columns.get(name) else { return Ok(None) };
+                let is_value = |text: &&str| !format.spelling.null.iter().any(|null| null == text);
+                let texts: StringArray = fields.iter().map(|field| field.as_str().filter(is_value)).collect();
+                convert(name, &(Arc::new(texts) as ArrayRef), to, &format.spelling)
+            }
+            Given::Batch(batch) => {
+                let Some(array) = batch.column_by_name(name) else { return Ok(None) };
+                convert(name, array, to, &format.spelling)
+            }
         };
-        Some(column.map_err(|why| format!("column `{name}`, which the model knows as {}: {why}", types::name(to))))
+        converted.map(Some).map_err(|error| misfit(&error))
     }
 }
 
-fn strictly(array: &dyn Array, to: &DataType) -> Result<ArrayRef, String> {
-    cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() }).map_err(|error| match error {
-        ArrowError::CastError(why) | ArrowError::ParseError(why) => why,
-        other => other.to_string(),
-    })
+fn misfit(error: &ConversionError) -> Fault {
+    Fault::new(Kind::Data, format!("row {}: {error}", error.row + 1))
 }
 
-/// Frames hold whole numbers as floats as soon as one is missing.
-fn whole(number: f64) -> Option<i64> {
-    (number.fract() == 0.0 && number.abs() <= WHOLE).then_some(number as i64)
+/// Splits a column name at each underscore, into the name of an object and that of a field in it.
+fn splits(name: &str) -> impl Iterator<Item = (&str, &str)> {
+    name.match_indices('_').map(|(at, _)| (&name[..at], &name[at + 1..]))
 }
 
-fn of_values(values: &[Value], to: &DataType) -> Result<ArrayRef, String> {
-    let number = |value: &Value| value.as_f64().or_else(|| value.as_str()?.trim().parse().ok());
-    let integer =
-        |value: &Value| value.as_i64().or_else(|| value.as_str()?.trim().parse().ok()).or_else(|| whole(number(value)?));
-    let digits = |value: &Value| value.as_str().map(str::to_owned).or_else(|| Some(value.as_number()?.to_string()));
-    let truth = |value: &Value| {
-        let of_number = || integer(value).filter(|n| matches!(n, 0 | 1)).map(|n| n == 1);
-        value.as_bool().or_else(|| value.as_str()?.trim().to_lowercase().parse().ok()).or_else(of_number)
-    };
-    let list = |value: &Value| {
-        value
-            .as_array()?
-            .iter()
-            .map(|item| if item.is_null() { Some(None) } else { number(item).map(Some) })
-            .collect::<Option<Vec<_>>>()
-    };
-    let array: ArrayRef = match to {
-        DataType::Boolean => Arc::new(BooleanArray::from(each(values, "true or false", truth)?)),
-        DataType::Utf8 => Arc::new(StringArray::from(each(values, "a text in quotes", Value::as_str)?)),
-        DataType::UInt64 | DataType::Decimal128(..) => Arc::new(StringArray::from(each(values, "a number", digits)?)),
-        DataType::List(_) => {
-            Arc::new(ListArray::from_iter_primitive::<Float64Type, _, _>(each(values, "a list of numbers", list)?))
+/// Returns the value in an object that the JSON reader would put into the column `name`.
+fn nested_value<'a>(record: &'a Value, name: &str) -> Option<&'a Value> {
+    let record = record.as_object()?;
+    record.get(name).or_else(|| splits(name).find_map(|(outer, inner)| nested_value(record.get(outer)?, inner)))
+}
+
+/// Returns the values of each request column that provides the column `name`, either by itself or as a field of objects.
+fn spellings<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str) -> Vec<Vec<&'a Value>> {
+    let nested = splits(name).filter_map(|(outer, inner)| {
+        let values: Vec<Option<&Value>> = columns.get(outer)?.iter().map(|record| nested_value(record, inner)).collect();
+        values.iter().any(Option::is_some).then(|| values.into_iter().map(|value| value.unwrap_or(&Value::Null)).collect())
+    });
+    columns.get(name).map(|flat| flat.iter().collect()).into_iter().chain(nested).collect()
+}
+
+/// Merges the spellings of a column. Each row may use any one of them.
+fn merge<'a>(name: &str, mut spellings: Vec<Vec<&'a Value>>) -> Result<Option<Vec<&'a Value>>, Fault> {
+    let Some(mut merged) = spellings.pop() else { return Ok(None) };
+    for (row, value) in spellings.iter().flat_map(|other| other.iter().enumerate()).filter(|(_, value)| !value.is_null()) {
+        if !merged[row].is_null() {
+            return Err(Fault::new(Kind::Data, format!("row {}: two fields make the column `{name}`; remove one", row + 1)));
         }
-        to if to.is_integer() => Arc::new(Int64Array::from(each(values, "a whole number", integer)?)),
-        to if to.is_floating() => Arc::new(Float64Array::from(each(values, "a number", number)?)),
-        // A number does not say its unit.
-        _ => Arc::new(StringArray::from(each(values, "a time as text, such as \"2026-04-01T09:30:00Z\"", Value::as_str)?)),
+        merged[row] = value;
+    }
+    Ok(Some(merged))
+}
+
+/// The Arrow type that holds a JSON value exactly.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JsonType {
+    Boolean,
+    Integer,
+    LargeInteger,
+    Float,
+    Text,
+    Numbers,
+}
+
+impl JsonType {
+    /// Returns `None` for objects and for lists that hold anything but numbers.
+    fn of(value: &Value) -> Option<Self> {
+        Some(match value {
+            Value::Bool(_) => Self::Boolean,
+            Value::Number(number) if number.is_i64() => Self::Integer,
+            Value::Number(number) if number.is_u64() => Self::LargeInteger,
+            Value::Number(_) | Value::Null => Self::Float,
+            Value::String(_) => Self::Text,
+            Value::Array(items) if items.iter().all(|item| item.is_null() || list_item(item).is_some()) => Self::Numbers,
+            Value::Array(_) | Value::Object(_) => return None,
+        })
+    }
+
+    /// Returns the values of this type as an array, with nulls in the other rows.
+    fn collect(self, values: &[&Value], types: &[Self]) -> ArrayRef {
+        let own = values.iter().zip(types).map(|(value, own)| if *own == self { *value } else { &Value::Null });
+        match self {
+            Self::Boolean => Arc::new(own.map(Value::as_bool).collect::<BooleanArray>()),
+            Self::Integer => Arc::new(own.map(Value::as_i64).collect::<Int64Array>()),
+            Self::LargeInteger => Arc::new(own.map(Value::as_u64).collect::<UInt64Array>()),
+            Self::Float => Arc::new(own.map(Value::as_f64).collect::<Float64Array>()),
+            Self::Text => Arc::new(own.map(Value::as_str).collect::<StringArray>()),
+            Self::Numbers => {
+                let lists = own.map(|value| value.as_array().map(|items| items.iter().map(list_item)));
+                Arc::new(ListArray::from_iter_primitive::<Float64Type, _, _>(lists))
+            }
+        }
+    }
+}
+
+/// Infinite values arrive as strings, because JSON has no such numbers.
+fn list_item(item: &Value) -> Option<f64> {
+    item.as_f64().or_else(|| item.as_str()?.trim().parse().ok())
+}
+
+/// Converts JSON values, whose types may differ from row to row.
+fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Result<ArrayRef, Fault> {
+    let (name, to) = (field.name(), field.data_type());
+    if format.is_json && *to == DataType::Utf8 && values.iter().all(|value| !value.is_object() && !value.is_array()) {
+        let text = |value: &&Value| (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+        return Ok(Arc::new(values.iter().map(text).collect::<StringArray>()));
+    }
+    let type_of = |(row, value): (usize, &&Value)| {
+        let error = || ConversionError { column: name.clone(), row, value: value.to_string(), expected: to.clone() };
+        JsonType::of(value).ok_or_else(|| misfit(&error()))
     };
-    strictly(&array, to)
-}
+    let types = values.iter().enumerate().map(type_of).collect::<Result<Vec<_>, _>>()?;
 
-fn each<'a, T>(values: &'a [Value], what: &str, read: impl Fn(&'a Value) -> Option<T>) -> Result<Vec<Option<T>>, String> {
-    let one = |(row, value): (usize, &'a Value)| match read(value) {
-        None if !value.is_null() => Err(format!("row {} has {:.SHOWN$}; write {what}", row + 1, value.to_string())),
-        read => Ok(read),
-    };
-    values.iter().enumerate().map(one).collect()
-}
-
-fn of_array(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, String> {
-    if array.logical_null_count() == array.len() {
-        return Ok(new_null_array(to, array.len()));
+    // Convert the values of each type separately, and then pick each row from the array of its type.
+    let (mut distinct, mut picks): (Vec<JsonType>, _) = (Vec::new(), Vec::with_capacity(types.len()));
+    for (row, own) in types.iter().enumerate() {
+        let part = distinct.iter().position(|known| known == own).unwrap_or_else(|| {
+            distinct.push(*own);
+            distinct.len() - 1
+        });
+        picks.push((part, row));
     }
-    let from = types::source_type(array.data_type()).unwrap_or(DataType::Null);
-    if (from.is_floating() || matches!(from, DataType::Decimal128(..))) && to.is_integer() {
-        let floats = strictly(array, &DataType::Float64)?;
-        let one = |x: f64| whole(x).ok_or_else(|| format!("it holds {x}"));
-        let wholes = floats.as_primitive::<Float64Type>().iter().map(|x| x.filter(|x| !x.is_nan()).map(one).transpose());
-        return strictly(&wholes.collect::<Result<Int64Array, _>>()?, to);
-    }
-    let is_time = to.is_temporal() && (from.is_temporal() || from == DataType::Utf8);
-    match from == *to || is_time || (from.is_numeric() && to.is_numeric()) || (from.is_nested() && to.is_nested()) {
-        true => strictly(array, to),
-        false => Err(format!("it is {} here; cast it", array.data_type())),
+    let parts = distinct.iter().map(|own| convert(name, &own.collect(values, &types), to, &format.spelling));
+    let parts = parts.collect::<Result<Vec<_>, _>>().map_err(|error| misfit(&error))?;
+    match &parts[..] {
+        [only] => Ok(Arc::clone(only)),
+        _ => interleave(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &picks).map_err(Fault::internal),
     }
 }
 
-/// A column of predictions as JSON; floats keep their bits.
+/// Returns a column of predictions as JSON values. Floats keep their bits.
 pub fn values(array: &ArrayRef) -> Result<Vec<Value>, Fault> {
-    let as_type = |to| strictly(array, &to).map_err(Fault::internal);
+    let strict = CastOptions { safe: false, ..CastOptions::default() };
+    let as_type = |to| cast_with_options(array, &to, &strict).map_err(Fault::internal);
     Ok(match array.data_type() {
         DataType::Boolean => array.as_boolean().iter().map(Value::from).collect(),
         kind if kind.is_integer() => as_type(DataType::Int64)?.as_primitive::<Int64Type>().iter().map(Value::from).collect(),

@@ -5,12 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use sheaf_dataflow::reading::TextReading;
-use sheaf_dataflow::score::{Passing, Scorer};
-use sheaf_dataflow::sql::at_work::before_labels;
+use sheaf_dataflow::convert::is_omitted_field;
+use sheaf_dataflow::score::{Passing, Scorer, pipeline_features, set_input, training_spelling};
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::types;
-use sheaf_job::{CsvOptions, Job};
+use sheaf_job::{Format, Job, LabelUse};
 use sheaf_learn::drift::Tally;
 use sheaf_learn::suggest::nearest;
 use sheaf_records::artifact::Artifact;
@@ -18,7 +17,7 @@ use sheaf_records::fault::{Fault, Kind};
 use sheaf_records::order::{pin_now, scoring};
 use sheaf_records::registry::{Record, Registry};
 
-use crate::columns::Given;
+use crate::columns::{Given, TrainingFormat};
 use crate::watcher::Watcher;
 
 /// For so long a query that asks for the time goes on with one answer.
@@ -48,7 +47,7 @@ pub struct Entrance {
     pub matrix_columns: Vec<FieldRef>,
     /// All that are planned with, and whether one is looked at.
     columns: (SchemaRef, Vec<bool>),
-    text: CsvOptions,
+    format: TrainingFormat,
     passing: Passing,
 }
 
@@ -66,8 +65,9 @@ impl Opened {
         let (watch, tally) = watched.as_ref().map(|(watcher, tally)| (Arc::clone(&watcher.watch), Arc::clone(tally))).unzip();
         let scorer = Scorer { watch, ..Scorer::new(artifact.pipeline, artifact.model) };
         let columns = prepared_columns(&record, &scorer);
-        let passing = Passing::prepared(&scorer, &columns, &stores.session(now_ns))?.counting(tally);
-        let prepared = Entrance::new(columns, None, passing, original_columns(&record));
+        let format = training_format(&record);
+        let passing = Passing::prepared(&scorer, &columns, &format.spelling, &stores.session(now_ns))?.counting(tally);
+        let prepared = Entrance::new(columns, format, passing, original_columns(&record));
         let asks_time = record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
             let sql = sql.to_lowercase();
             sql.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "now" | "current" | "today"))
@@ -113,7 +113,7 @@ impl Opened {
         };
         let mut job: Job = scoring(&self.record.remembered_job());
         job.tables.retain(|table| table.sql.is_some() || table.name == read.name);
-        job.prepare = before_labels(&job);
+        set_input(&mut job, &self.record.tables, &pipeline_features(&self.scorer.pipeline), LabelUse::Ignored);
         job.params.remove("now");
         pin_now(&mut job, now_ns);
         let fields = read.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
@@ -122,13 +122,18 @@ impl Opened {
             Passing::of_table(&self.scorer, &job, &columns, &self.stores.session(now_ns), now_ns).await.map_err(Fault::from);
         let passing = planned.map_err(|fault| fault.errors.into_iter().next().map_or(fault.message, |error| error.message))?;
         let passing = passing.counting(self.watched.as_ref().map(|(_, tally)| Arc::clone(tally)));
-        Ok(Entrance::new(columns, read.csv.as_ref(), passing, &[]))
+        Ok(Entrance::new(columns, training_format(&self.record), passing, &[]))
     }
 }
 
 /// Returns the input columns of an imported model in the order of its library, or none if the record does not list them.
 fn original_columns(record: &Record) -> &[String] {
     record.imported.as_ref().map_or(&[], |origin| origin.columns.as_slice())
+}
+
+fn training_format(record: &Record) -> TrainingFormat {
+    let is_json = matches!(&record.tables[..], [table] if table.format == Format::Json);
+    TrainingFormat { spelling: training_spelling(&record.tables), is_json }
 }
 
 /// What the features read, the offset, and what slices.
@@ -159,8 +164,7 @@ fn prepared_columns(record: &Record, scorer: &Scorer) -> SchemaRef {
 }
 
 impl Entrance {
-    fn new(columns: SchemaRef, text: Option<&TextReading>, passing: Passing, original: &[String]) -> Arc<Self> {
-        let text = text.map_or_else(|| CsvOptions { lenient: true, ..CsvOptions::default() }, TextReading::of_values);
+    fn new(columns: SchemaRef, format: TrainingFormat, passing: Passing, original: &[String]) -> Arc<Self> {
         let needs: Vec<FieldRef> =
             columns.fields().iter().filter(|field| passing.needs().contains(field.name())).cloned().collect();
         let needed: HashMap<&String, &FieldRef> = needs.iter().map(|field| (field.name(), field)).collect();
@@ -170,7 +174,7 @@ impl Entrance {
         };
         let matrix_columns = if original.is_empty() { needs.clone() } else { original.iter().map(matrix_column).collect() };
         let read = columns.fields().iter().map(|field| passing.reads().contains(field.name())).collect();
-        Arc::new(Self { needs, matrix_columns, columns: (columns, read), text, passing })
+        Arc::new(Self { needs, matrix_columns, columns: (columns, read), format, passing })
     }
 
     /// The columns that come out.
@@ -187,7 +191,13 @@ impl Entrance {
         if rows == 0 {
             return Ok(RecordBatch::new_empty(self.gives()));
         }
-        let missing: Vec<&str> = self.needs.iter().map(|field| field.name().as_str()).filter(|name| !given.has(name)).collect();
+        let (schema, read) = &self.columns;
+        let mut missing: Vec<&str> =
+            self.needs.iter().map(|field| field.name().as_str()).filter(|name| !given.has(name)).collect();
+        if !missing.is_empty() && self.format.is_json && matches!(given, Given::Values(_)) {
+            let (names, trained) = (given.names(), schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>());
+            missing.retain(|name| !is_omitted_field(name, &names, &trained));
+        }
         if !missing.is_empty() {
             let mut spare = given.names();
             spare.retain(|name| self.needs.iter().all(|field| field.name().as_str() != *name));
@@ -198,14 +208,11 @@ impl Entrance {
                 missing.join("`, `")
             )));
         }
-        let (schema, read) = &self.columns;
         let column = |(field, is_read): (&FieldRef, &bool)| {
-            is_read
-                .then(|| given.column(field, &self.text))
-                .flatten()
-                .unwrap_or_else(|| Ok(new_null_array(field.data_type(), rows)))
+            let values = if *is_read { given.column(field, &self.format)? } else { None };
+            Ok(values.unwrap_or_else(|| new_null_array(field.data_type(), rows)))
         };
-        let columns = schema.fields().iter().zip(read).map(column).collect::<Result<_, _>>().map_err(refused)?;
+        let columns = schema.fields().iter().zip(read).map(column).collect::<Result<_, Fault>>()?;
         let batch =
             RecordBatch::try_new_with_options(Arc::clone(schema), columns, &RecordBatchOptions::new().with_row_count(Some(rows)));
         Ok(self.passing.score(&batch.map_err(Fault::internal)?)?)

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 use sheaf_score::columns::Given;
 
+use crate::inference::HEADER_LENGTH;
 use crate::refusal::{Refusal, bad};
 pub use stream::{arrow, of_arrow};
 
@@ -32,13 +33,12 @@ impl Form {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase();
         let unknown =
             |what: String| Err(Refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("{what}; send {JSON}, text/csv or {ARROW}")));
-        if headers.contains_key("inference-header-content-length") {
-            return unknown("binary tensors are not read (binary_data=False)".into());
-        }
         if !matches!(text(header::CONTENT_ENCODING).as_str(), "" | "identity") {
             return unknown("packed bodies are not read".into());
         }
         let asked = match text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
+            // The body of a request with binary tensors begins with JSON, whatever its content type.
+            _ if headers.contains_key(HEADER_LENGTH) => Form::Json,
             // The last one is what `curl -d` says of anything.
             "" | JSON | "application/x-www-form-urlencoded" => Form::Json,
             "text/csv" => Form::Csv,

@@ -1,23 +1,30 @@
-//! The JSON of the Open Inference Protocol (KServe's version 2): a tensor for each column, or one matrix.
+//! The Open Inference Protocol (KServe's version 2): a tensor for each column, or one matrix.
+
+mod binary;
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, FieldRef};
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use sheaf_dataflow::types;
+use sheaf_records::fault::Fault;
 use sheaf_records::registry::Record;
 use sheaf_score::columns::{Given, values};
 use sheaf_score::model::{Entrance, Opened};
 
-use crate::body::{of_columns, of_rows};
+pub use self::binary::{HEADER_LENGTH, split_body};
+use crate::body::{self, of_columns, of_rows};
 use crate::refusal::{Refusal, bad};
 
 /// What a model takes and gives.
 pub fn metadata(opened: &Opened, entrance: &Arc<Entrance>) -> Value {
     let described = |field: &FieldRef| {
         let shape = vec![-1; 1 + usize::from(field.data_type().is_nested())];
-        json!({"name": field.name(), "datatype": datatype(field), "shape": shape, "parameters": {"type": types::name(field.data_type())}})
+        json!({"name": field.name(), "datatype": datatype(field.data_type()), "shape": shape, "parameters": {"type": types::name(field.data_type())}})
     };
     let (record, rows) = (&opened.record, if Arc::ptr_eq(entrance, &opened.prepared) { "prepared" } else { "table" });
     json!({
@@ -30,12 +37,12 @@ pub fn metadata(opened: &Opened, entrance: &Arc<Entrance>) -> Value {
     })
 }
 
-fn datatype(field: &Field) -> String {
-    match field.data_type() {
+fn datatype(kind: &DataType) -> String {
+    match kind {
         DataType::Boolean => "BOOL".into(),
         DataType::Float32 => "FP32".into(),
         DataType::Float64 => "FP64".into(),
-        DataType::List(item) => datatype(item),
+        DataType::List(item) => datatype(item.data_type()),
         whole if whole.is_integer() => types::name(whole).to_uppercase(),
         _ => "BYTES".into(),
     }
@@ -50,7 +57,8 @@ struct Tensor {
 }
 
 impl Tensor {
-    fn read(input: &mut Value) -> Result<Self, Refusal> {
+    /// Reads an input. If it is binary, its data is taken from the front of `raw`.
+    fn read(input: &mut Value, raw: &mut &[u8]) -> Result<Self, Refusal> {
         fn flatten(value: Value, into: &mut Vec<Value>) {
             match value {
                 Value::Array(values) => values.into_iter().for_each(|value| flatten(value, into)),
@@ -59,7 +67,14 @@ impl Tensor {
         }
         let name = input["name"].as_str().ok_or_else(|| bad("an input has no `name`"))?.to_owned();
         let mut data = Vec::new();
-        flatten(input.get_mut("data").ok_or_else(|| bad(format!("input `{name}` has no `data`")))?.take(), &mut data);
+        if let Some(size) = input["parameters"]["binary_data_size"].as_u64() {
+            let own = usize::try_from(size).ok().and_then(|size| raw.split_off(..size));
+            let own = own
+                .ok_or_else(|| bad(format!("input `{name}` has the `binary_data_size` {size}, but the body ends before that")))?;
+            data = binary::decode(&name, input["datatype"].as_str().unwrap_or_default(), own)?;
+        } else {
+            flatten(input.get_mut("data").ok_or_else(|| bad(format!("input `{name}` has no `data`")))?.take(), &mut data);
+        }
         let shape: Vec<usize> = serde_json::from_value(input["shape"].clone()).unwrap_or_default();
         match shape[..] {
             [rows] if rows == data.len() => Ok(Self { name, width: 1, data }),
@@ -74,10 +89,13 @@ impl Tensor {
 }
 
 /// Takes the rows out of a request. The columns of one matrix are those that the model `needs`, in their order.
-pub fn rows(asked: &mut Value, needs: &[FieldRef]) -> Result<Given, Refusal> {
+pub fn rows(asked: &mut Value, mut raw: &[u8], needs: &[FieldRef]) -> Result<Given, Refusal> {
     let inputs = asked.get_mut("inputs").and_then(Value::as_array_mut);
     let inputs = inputs.ok_or_else(|| bad("send `inputs`: a list of tensors with `name`, `shape`, `datatype` and `data`"))?;
-    let tensors = inputs.iter_mut().map(Tensor::read).collect::<Result<Vec<_>, _>>()?;
+    let tensors = inputs.iter_mut().map(|input| Tensor::read(input, &mut raw)).collect::<Result<Vec<_>, _>>()?;
+    if !raw.is_empty() {
+        return Err(bad(format!("{} bytes of the body belong to no input; check each `binary_data_size`", raw.len())));
+    }
     let field = |name: &String| needs.iter().find(|field| field.name() == name);
     if let [matrix] = &tensors[..]
         && field(&matrix.name).is_none()
@@ -94,27 +112,52 @@ pub fn rows(asked: &mut Value, needs: &[FieldRef]) -> Result<Given, Refusal> {
 }
 
 /// The outputs that a request names, or all.
-pub fn answer(record: &Record, asked: &Value, scored: &RecordBatch) -> Result<Value, Refusal> {
+pub fn answer(record: &Record, asked: &Value, scored: &RecordBatch) -> Result<Response, Refusal> {
     let all: Vec<&str> = scored.schema_ref().fields().iter().map(|field| field.name().as_str()).collect();
     let named: Vec<&str> =
         asked["outputs"].as_array().into_iter().flatten().map(|output| output["name"].as_str().unwrap_or_default()).collect();
     if let Some(name) = named.iter().find(|name| !all.contains(name)) {
         return Err(bad(format!("there is no output `{name}`; the model has {}", all.join(", "))));
     }
-    let mut outputs = Vec::new();
-    for (field, column) in scored.schema_ref().fields().iter().zip(scored.columns()) {
-        if named.is_empty() || named.contains(&field.name().as_str()) {
-            let mut output = json!({"name": field.name(), "datatype": datatype(field), "shape": [scored.num_rows()]});
-            output["data"] = values(column)?.into();
-            outputs.push(output);
+    let mut wanted: Vec<(&str, &ArrayRef)> = all.iter().copied().zip(scored.columns()).collect();
+    wanted.retain(|(name, _)| named.is_empty() || named.contains(name));
+    wanted.sort_by_key(|(name, _)| named.iter().position(|other| other == name));
+    let (mut outputs, mut raw) = (Vec::new(), None::<Vec<u8>>);
+    for (name, column) in wanted {
+        let column = as_tensor(column)?;
+        let mut output = json!({"name": name, "datatype": datatype(column.data_type()), "shape": [scored.num_rows()]});
+        let own = named
+            .iter()
+            .position(|other| *other == name)
+            .and_then(|at| asked["outputs"][at]["parameters"]["binary_data"].as_bool());
+        if own.unwrap_or(asked["parameters"]["binary_data_output"] == true) {
+            let raw = raw.get_or_insert_default();
+            let start = raw.len();
+            binary::encode(&column, raw)?;
+            output["parameters"] = json!({"binary_data_size": raw.len() - start});
+        } else {
+            output["data"] = values(&column)?.into();
         }
+        outputs.push(output);
     }
-    outputs.sort_by_key(|output| named.iter().position(|name| output["name"] == *name));
     let mut answer = json!({
         "model_name": record.name.as_ref().unwrap_or(&record.job_id),
         "model_version": record.version.unwrap_or(0).to_string(),
         "id": asked["id"].as_str().unwrap_or_default(),
     });
     answer["outputs"] = outputs.into();
-    Ok(answer)
+    let Some(raw) = raw else { return Ok(body::json(&answer)) };
+    let mut bytes = answer.to_string().into_bytes();
+    let length = [(HEADER_LENGTH, bytes.len().to_string())];
+    bytes.extend(raw);
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], length, bytes).into_response())
+}
+
+/// Integer and boolean tensors cannot hold nulls, so an output that has some is sent as FP64. Clients read them as NaN.
+fn as_tensor(column: &ArrayRef) -> Result<ArrayRef, Fault> {
+    let is_discrete = column.data_type().is_integer() || *column.data_type() == DataType::Boolean;
+    if is_discrete && column.null_count() > 0 {
+        return cast(column, &DataType::Float64).map_err(Fault::internal);
+    }
+    Ok(Arc::clone(column))
 }

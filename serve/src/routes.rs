@@ -30,7 +30,10 @@ pub fn router(site: Arc<Site>) -> Router {
         .route("/invocations", post(score))
         .route("/models/{name}/invocations", post(score))
         .route("/version", get(async || VERSION))
-        .route("/v2", get(async || body::json(&json!({"name": "sheaf", "version": VERSION, "extensions": []}))))
+        .route(
+            "/v2",
+            get(async || body::json(&json!({"name": "sheaf", "version": VERSION, "extensions": ["binary_tensor_data"]}))),
+        )
         .route("/v2/models", get(async |State(site): Shared| body::json(&json!({"models": site.options.models}))))
         .route("/metrics", get(metrics));
     for model in ["/v2/models/{name}", "/v2/models/{name}/versions/{version}"] {
@@ -126,11 +129,12 @@ async fn take(site: &Site, opened: Arc<Opened>, query: &Words, request: Request)
     let (is_small, most_bytes) = (bytes.len() <= SMALL_BYTES, site.options.max_body_bytes);
     let work = move || {
         let is_inference = head.uri.path().starts_with("/v2/");
-        let mut asked = if forms.0 == Form::Json { body::parse(&bytes)? } else { Value::Null };
+        let (json, tensors) = if is_inference { inference::split_body(&head.headers, &bytes)? } else { (&bytes[..], &[][..]) };
+        let mut asked = if forms.0 == Form::Json { body::parse(json)? } else { Value::Null };
         let given = match forms.0 {
             Form::Arrow => body::of_arrow(&bytes, most_bytes)?,
             Form::Csv => body::of_csv(&bytes)?,
-            Form::Json if is_inference => inference::rows(&mut asked, &entrance.matrix_columns)?,
+            Form::Json if is_inference => inference::rows(&mut asked, tensors, &entrance.matrix_columns)?,
             Form::Json => mlflow::rows(asked.take(), &entrance.matrix_columns)?,
         };
         body::few_enough(given.rows(), entrance.needs.len())?;
@@ -140,7 +144,7 @@ async fn take(site: &Site, opened: Arc<Opened>, query: &Words, request: Request)
         })?;
         let response = match forms.1 {
             Form::Arrow => body::arrow(&scored)?,
-            _ if is_inference => body::json(&inference::answer(&opened.record, &asked, &scored)?),
+            _ if is_inference => inference::answer(&opened.record, &asked, &scored)?,
             _ => body::json(&mlflow::answer(&scored)?),
         };
         drop(place);

@@ -12,7 +12,7 @@ use arrow::ipc::reader::StreamReader;
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::score::{Passing, Scorer, WholeTable};
 use sheaf_dataflow::stores::Stores;
-use sheaf_job::Job;
+use sheaf_job::{CsvOptions, Job};
 use sheaf_learn::drift::Tally;
 use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
@@ -52,6 +52,7 @@ pub fn is_piped(args: &PredictArgs) -> Result<bool, Failure> {
 pub fn score(
     scorer: &Scorer,
     job: Option<&Job>,
+    spelling: &CsvOptions,
     stores: &Stores,
     threads: usize,
     wait: &tokio::runtime::Handle,
@@ -64,7 +65,7 @@ pub fn score(
     let (now_ns, schema) = (setup::now_ns(), batches.schema());
     let session = stores.session(now_ns);
     let passing = match job {
-        None => Passing::prepared(scorer, &schema, &session),
+        None => Passing::prepared(scorer, &schema, spelling, &session),
         Some(job) => wait.block_on(Passing::of_table(scorer, job, &schema, &session, now_ns)),
     };
     let tally = scorer.watch.as_ref().map(|watch| Arc::new(Mutex::new(watch.tally())));
@@ -75,7 +76,7 @@ pub fn score(
             let all = batches.collect::<Result<Vec<_>, _>>().and_then(|all| concat_batches(&schema, &all));
             let all = all.map_err(|e| not_arrow(&e))?;
             let table = wait.block_on(WholeTable::prepare(job, &all, &session, now_ns)).map_err(refused)?;
-            let passing = Passing::prepared(scorer, table.schema(), &session).map_err(refused)?.counting(tally.clone());
+            let passing = Passing::prepared(scorer, table.schema(), spelling, &session).map_err(refused)?.counting(tally.clone());
             let scored = table.score(&passing).map_err(refused)?;
             answer.add(&scored)?;
             scored.num_rows() as u64

@@ -9,9 +9,10 @@ use sheaf_dataflow::microseconds;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::rows::CompiledRows;
+use sheaf_dataflow::score::{pipeline_features, set_input, training_spelling};
 use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::stores::{Stores, is_remote};
-use sheaf_job::Details;
+use sheaf_job::{CsvOptions, Details, LabelUse};
 use sheaf_learn::algorithm::Merge as _;
 use sheaf_learn::drift::Tally;
 use sheaf_learn::tree::{Block, Merger};
@@ -36,10 +37,14 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
     let is_piped = piped::is_piped(&args)?;
     let store = setup::store(&args.local.store)?;
     let own = setup::stores(setup::store_options(&store, &[])?)?;
-    let record = Registry::new(own, &store).resolve(&args.model).await?;
+    let registry = Registry::new(own, &store);
+    let record = registry.resolve(&args.model).await?;
     let details = details(&args, &record)?;
     let given = Given { table: &args.table, input: args.input.as_deref(), set: &args.set };
-    let (job, mut roots) = given.job(&record)?;
+    let (mut job, mut roots) = given.job(&record)?;
+    let features = pipeline_features(&Artifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline);
+    set_input(&mut job, &record.tables, &features, LabelUse::Optional);
+    job.scoring.iter_mut().for_each(|input| input.keep.clone_from(&args.keep));
     roots.extend(args.allow_root.iter().cloned());
     let to = setup::absolute(&args.to)?;
     let order = Predict {
@@ -56,7 +61,7 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
         watched: args.monitor.map_or(record.job.monitor.is_some() && !is_piped, Switch::is_on).then(|| record.pinned()),
     };
     if is_piped {
-        return pass(&args, &order, &store).await;
+        return pass(&args, &order, training_spelling(&record.tables), &store).await;
     }
     roots.extend(written_root(&order.to)?);
     let options = setup::store_options(&store, &roots)?;
@@ -90,7 +95,7 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
 }
 
 /// Scores rows that pass through this process.
-async fn pass(args: &PredictArgs, order: &Predict, store: &str) -> Result<Exit, Failure> {
+async fn pass(args: &PredictArgs, order: &Predict, spelling: CsvOptions, store: &str) -> Result<Exit, Failure> {
     let stores = setup::stores(setup::store_options(store, &[])?)?;
     let registry = Registry::new(stores.clone(), store);
     let artifact = Artifact::load(&registry.documents(), &order.artifact, &order.model).await?;
@@ -106,7 +111,7 @@ async fn pass(args: &PredictArgs, order: &Predict, store: &str) -> Result<Exit, 
     });
     let wait = tokio::runtime::Handle::current();
     // Reading and writing wait for other processes.
-    let scored = tokio::task::spawn_blocking(move || piped::score(&scorer, job.as_ref(), &stores, threads, &wait));
+    let scored = tokio::task::spawn_blocking(move || piped::score(&scorer, job.as_ref(), &spelling, &stores, threads, &wait));
     let tally = scored.await.map_err(|e| Failure::new(Exit::Failed, format!("score the rows: {e}")))??;
     kept(observe(&registry, watcher, tally, &mut json!({})).await?)
 }

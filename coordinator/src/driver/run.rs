@@ -34,10 +34,12 @@ use super::{
     Driver, Finish, account, checks, decide, explain, leaks, limits, phases, predict, profile, promote, split, stages, tune,
 };
 use crate::crash;
+use crate::validate::sections::scoring_job;
 use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
 /// Takes a job through its phases.
 pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
+    let submitted = job;
     let planned = phases::pin(driver, job).await?;
     let dataset = phases::prepare(driver, job, &planned).await?;
     let mut report = Report::of(&dataset);
@@ -102,7 +104,7 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     let mut finish = publish(driver, written, (&planned, &dataset), &artifact, report, broken).await?;
     if let (Some(section), None) = (&job.predict, &finish.broken) {
         let model = model_of(driver, &artifact, &finish.result).await?;
-        let job = reading::remembered(job.clone(), &reading::tables(job, &planned.dataset));
+        let job = scoring_job(submitted, &planned);
         finish.broken = predict::section(driver, &job, section, model, &mut finish.result).await?;
     }
     Ok(finish)

@@ -66,7 +66,10 @@ pub async fn plan_with(
 async fn resolve(sources: &Sources<'_>, job: &Job, reference: &str) -> Result<Existing, Fault> {
     match sources.registry.resolve(reference).await {
         Ok(record) => match refused(job, &record) {
-            None => Ok(Existing::new(job, reference, &record)),
+            None => {
+                let artifact = Artifact::load(sources.documents, &record.artifact, &record.sha256).await?;
+                Ok(Existing::new(job, reference, &record, &artifact.pipeline))
+            }
             Some(error) => Err(error.into()),
         },
         Err(RegistryError::Store(fault)) => Err(fault),

@@ -1,14 +1,17 @@
 //! What a job writes and scores, checked before it runs: folders that may be replaced, and rows that have what the
 //! model reads.
 
+use std::collections::HashSet;
+
 use sheaf_dataflow::condition;
 use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::pipeline::ColumnUse;
+use sheaf_dataflow::pipeline::{ColumnUse, Fitting};
 use sheaf_dataflow::plan::{Planned, plan};
 use sheaf_dataflow::reading;
+use sheaf_dataflow::score::set_input;
 use sheaf_dataflow::stores::Stores;
 use sheaf_job::features::frame::meant;
-use sheaf_job::{Job, JobError, PredictSection};
+use sheaf_job::{Job, JobError, LabelUse, PredictSection};
 use sheaf_records::fault::Fault;
 use sheaf_records::order::{ModelId, in_section, of_section, writer};
 use sheaf_records::output::Target;
@@ -45,12 +48,38 @@ pub async fn plan_scored(
     columns: &[ColumnUse],
     now_ns: i64,
 ) -> Result<Planned, Fault> {
-    let job = &reading::remembered(job.clone(), &reading::tables(job, &trained.dataset));
+    let job = &scoring_job(job, trained);
     let planned = plan_rows(stores, job, section, now_ns).await?;
     let features = columns.iter().filter(|c| c.used && is_feature(c));
     let read: Vec<&str> = features.map(|c| c.name.as_str()).collect();
     has_columns(&planned, &read, job, section).map_err(Fault::job)?;
     Ok(planned)
+}
+
+/// Returns a training job as its `predict` section uses it: new tables are read like those of training (`trained`).
+///
+/// The section is planned before and after training, and both plans must agree. The feature columns are therefore taken
+/// from the job, not from the fitted model.
+pub fn scoring_job(job: &Job, trained: &Planned) -> Job {
+    let read = reading::tables(job, &trained.dataset);
+    let used: HashSet<String> = match Fitting::new(job, &trained.schema) {
+        Ok(fitting) => {
+            fitting.roles().into_iter().filter(|column| column.used && is_feature(column)).map(|column| column.name).collect()
+        }
+        // A warm start takes its feature steps from the earlier model, so the job's own need not fit the columns.
+        Err(_) => trained
+            .dataset
+            .columns
+            .iter()
+            .map(|column| column.name.clone())
+            .filter(|name| Some(name) != job.columns.target.as_ref())
+            .collect(),
+    };
+    let features = trained.dataset.columns.iter().filter(|column| used.contains(&column.name));
+    let features: Vec<(String, String)> = features.map(|column| (column.name.clone(), column.kind.clone())).collect();
+    let mut job = reading::remembered(job.clone(), &read);
+    set_input(&mut job, &read, &features, LabelUse::Optional);
+    job
 }
 
 /// Roles that only training needs.

@@ -1,41 +1,20 @@
 //! Values of the column types that features know. They are cast to the recorded type before anything reads them, so that
 //! scoring sees what training saw.
 
-use std::sync::Arc;
-
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
-use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
-    TimestampNanosecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
+    Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, TimestampNanosecondType,
+    UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 pub(crate) use sheaf_job::features::{Type, type_name};
 
+use crate::convert::{convert, default_spelling};
 use crate::features::FitError;
-use crate::functions::in_range::in_range;
 
-/// `array` as `to`, value for value: an overflow or a lost digit is an error, never a null. Only times beyond those of nanoseconds
-/// are the first or the last of them; steps that take them apart refuse these ([`beyond`]).
+/// Converts a column to the type that was recorded in training. Times outside the range of nanoseconds become its
+/// first or last time; steps that take times apart reject those ([`beyond`]).
 pub(crate) fn cast_to(column: &str, array: &ArrayRef, to: Type) -> Result<ArrayRef, FitError> {
-    let target = to.arrow();
-    if *array.data_type() == target {
-        return Ok(Arc::clone(array));
-    }
-    if let (Type::Timestamp, DataType::Timestamp(_, _)) = (to, array.data_type())
-        && let Some(times) = in_range(array)
-    {
-        return cast_with_options(&times, &target, &CastOptions::default())
-            .map_err(|source| FitError::Arrow { what: format!("column `{column}`"), source });
-    }
-    let failed = |reason: String| {
-        FitError::Data(format!("column `{column}` ({}) cannot be read as {}: {reason}", type_name(array.data_type()), to.name()))
-    };
-    let options = CastOptions { safe: false, ..CastOptions::default() };
-    let out = cast_with_options(array, &target, &options).map_err(|e| failed(e.to_string()))?;
-    if loses_digits(array, &out, to) {
-        return Err(failed("values lose digits".into()));
-    }
-    Ok(out)
+    convert(column, array, &to.arrow(), &default_spelling()).map_err(|error| FitError::Data(error.to_string()))
 }
 
 /// An error if a column has times that stand for others beyond them.
@@ -49,19 +28,6 @@ pub(crate) fn beyond(column: &str, array: &ArrayRef, ty: Type) -> Result<(), Fit
         )));
     }
     Ok(())
-}
-
-/// Whether a cast into a narrower float, or into whole numbers, changed a value.
-fn loses_digits(before: &ArrayRef, after: &ArrayRef, to: Type) -> bool {
-    if !before.data_type().is_floating() || !(to == Type::Float32 || to.is_integer()) {
-        return false;
-    }
-    let exact = |array: &ArrayRef| cast_with_options(array, &DataType::Float64, &CastOptions::default()).ok();
-    let (Some(before), Some(after)) = (exact(before), exact(after)) else { return true };
-    before.as_primitive::<Float64Type>().iter().zip(after.as_primitive::<Float64Type>()).any(|(b, a)| match (b, a) {
-        (Some(b), Some(a)) => !b.is_nan() && a != b,
-        _ => false,
-    })
 }
 
 /// Values of a number, boolean, date (days) or timestamp (ns) column as f64; a null is NaN.
@@ -109,19 +75,23 @@ pub(crate) fn missing(array: &ArrayRef, ty: Type) -> BooleanArray {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::sync::Arc;
+
     use super::*;
     use arrow::array::{Float64Array, Int64Array, StringViewArray, TimestampMillisecondArray};
+    use arrow::datatypes::DataType;
 
     #[test]
     fn casts_are_strict() {
         let wide: ArrayRef = Arc::new(Int64Array::from(vec![Some(1), None, Some(300)]));
         assert!(cast_to("a", &wide, Type::Int(32)).is_ok());
         let error = cast_to("a", &wide, Type::Int(8)).unwrap_err().to_string();
-        assert!(error.starts_with("column `a` (int64) cannot be read as int8"), "{error}");
+        assert_eq!(error, "column `a` holds 300; the model knows whole numbers of the type int8 there");
         let floats: ArrayRef = Arc::new(Float64Array::from(vec![0.5, f64::NAN]));
         assert!(cast_to("a", &floats, Type::Float32).is_ok());
         let floats: ArrayRef = Arc::new(Float64Array::from(vec![0.1]));
-        assert!(cast_to("a", &floats, Type::Float32).is_err());
+        assert_eq!(cast_to("a", &floats, Type::Float32).unwrap().as_primitive::<Float32Type>().value(0), 0.1);
+        assert!(cast_to("a", &floats, Type::Int(64)).is_err());
         let text: ArrayRef = Arc::new(StringViewArray::from(vec!["a"]));
         assert_eq!(cast_to("a", &text, Type::Text).unwrap().data_type(), &DataType::Utf8);
     }

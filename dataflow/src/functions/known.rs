@@ -24,6 +24,7 @@ pub struct Known {
 /// Refused, or put into plans by the rules of SQL alone.
 const HIDDEN: &[&str] = &[
     "approx_percentile_cont_with_weight",
+    "as_trained",
     "ascending_array",
     "ascending_string",
     "calculate",

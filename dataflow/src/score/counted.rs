@@ -7,7 +7,7 @@ use sheaf_learn::statistics::profile::shortened;
 
 use super::CompiledScorer;
 use crate::features::distinct::distinct_texts;
-use crate::features::kinds::numbers;
+use crate::features::kinds::{cast_to, numbers};
 use crate::features::{FitError, Type};
 
 impl CompiledScorer {
@@ -21,11 +21,11 @@ impl CompiledScorer {
         let Some(watch) = &self.watch else { return Ok(()) };
         tally.rows += prepared.num_rows() as u64;
         for (at, (reference, cells)) in watch.columns().zip(&mut tally.columns).enumerate() {
-            count(
-                column(if at < watch.inputs.len() { prepared } else { scored }, &reference.name)?,
-                &reference.spread.grid,
-                cells,
-            )?;
+            let (name, is_input) = (&reference.name, at < watch.inputs.len());
+            let (array, given) = column(if is_input { prepared } else { scored }, name)?;
+            // The bins are those of the training type: 0.1 as f64 is below the edge 0.1 as f32.
+            let ty = self.input_types.get(name).filter(|_| is_input).copied().unwrap_or(given);
+            count((&cast_to(name, array, ty)?, ty), &reference.spread.grid, cells)?;
         }
         if watch.slices.is_empty() {
             return Ok(());

@@ -4,30 +4,33 @@ mod given;
 mod lineage;
 mod whole_table;
 
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{Array, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_arrays};
-use arrow::datatypes::{DataType, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::DataFusionError;
 use datafusion::prelude::SessionContext;
-use sheaf_job::{Job, JobError};
+use sheaf_job::{CsvOptions, Job, JobError};
 use sheaf_learn::drift::Tally;
 
-use self::given::Given;
+pub use self::given::flatten_structs;
+use self::given::{InputColumns, flat_schema, sql_type};
 pub use self::whole_table::WholeTable;
-use super::{CompiledScorer, Scorer};
-use crate::dataset::View;
+use super::{CompiledScorer, Scorer, pipeline_features};
+use crate::convert::default_spelling;
 use crate::error::DataError;
 use crate::features::FitError;
 use crate::rowwise::{Rowwise, prepared_schema};
+use crate::sql::scoring::{self, JobQuery};
 use crate::sql::{self, QueryShape, TableShape};
 use crate::types;
 
 /// A [`Scorer`] for batches as another program has them. Shared by threads.
 pub struct Passing {
     scorer: CompiledScorer,
-    given: Given,
+    given: InputColumns,
     /// What prepares the rows, where they are those of a table.
     prepare: Option<Rowwise>,
     needs: Vec<String>,
@@ -36,38 +39,37 @@ pub struct Passing {
 }
 
 impl Passing {
-    /// Ready for batches of prepared rows. Columns that identify a row are written where there are some.
+    /// Plans the scoring of prepared rows. Key columns are written if the rows have them. `spelling` tells how numbers
+    /// and dates are spelled in text columns.
     ///
     /// # Errors
-    /// Where a column is missing or has a type that cannot be read.
-    pub fn prepared(scorer: &Scorer, rows: &Schema, session: &SessionContext) -> Result<Self, FitError> {
-        let scorer = with_keys_of(scorer, rows);
+    /// A column is missing or has a type that cannot be read.
+    pub fn prepared(scorer: &Scorer, rows: &Schema, spelling: &CsvOptions, session: &SessionContext) -> Result<Self, FitError> {
+        let rows = flat_schema(rows)?;
+        let scorer = with_keys_of(scorer, &rows);
         let inputs = scorer.inputs();
-        let mut read: Vec<usize> = inputs.iter().filter_map(|name| rows.index_of(name).ok()).collect();
-        if read.len() < inputs.len() {
-            // The missing one is missed below, beside all that there is.
-            let fields = rows.fields().iter().enumerate();
-            read = fields.filter(|(_, field)| types::prepared_type(field.data_type()).is_some()).map(|(at, _)| at).collect();
-        }
-        let known: Vec<_> = scorer.pipeline.inputs.iter().filter_map(|(name, ty)| Some((name, types::parse(ty)?))).collect();
-        let known = |name: &str| known.iter().find(|(input, _)| *input == name).map(|(_, kind)| kind.clone());
-        let given = Given::new(rows, read, known);
-        let given = given.typed(prepared_schema(&given.meant, "input")?);
-        let needs = predicting(&scorer);
-        Ok(Self {
-            scorer: scorer.compile(Arc::clone(&given.typed), session)?,
-            given,
-            prepare: None,
-            needs,
-            reads: inputs,
-            tally: None,
-        })
+        let features = pipeline_features(&scorer.pipeline);
+        let trained: HashMap<&String, DataType> =
+            features.iter().filter_map(|(name, kind)| Some((name, types::parse(kind)?))).collect();
+        let present: HashSet<&String> = rows.fields().iter().map(|field| field.name()).collect();
+        // If an input is missing, the scorer sees all columns, so that its error can list them.
+        let read = if inputs.iter().all(|name| present.contains(name)) { inputs.iter().collect() } else { present };
+        let typed =
+            rows.fields().iter().enumerate().filter(|(_, field)| read.contains(field.name())).filter_map(|(at, field)| {
+                let kind = trained.get(field.name()).cloned().or_else(|| sql_type(field, None))?;
+                Some((at, Field::new(field.name(), kind, true)))
+            });
+        let (positions, fields): (Vec<usize>, Vec<Field>) = typed.unzip();
+        let given =
+            InputColumns { positions, schema: prepared_schema(&Schema::new(fields), "input")?, spelling: spelling.clone() };
+        let compiled = scorer.compile(Arc::clone(&given.schema), session)?;
+        Ok(Self { scorer: compiled, given, prepare: None, needs: predicting(&scorer), reads: inputs, tally: None })
     }
 
-    /// Ready for batches of the one table that a job reads, whose query runs over them. `now_ns`: the job's time.
+    /// Plans the scoring of rows of the one table that a job reads, through the job's query. `now_ns` is the job's time.
     ///
     /// # Errors
-    /// Where the query wants more than one table or row at a time, or a column is missing or has a type that cannot be read.
+    /// The query needs more than one table or row at a time, or a column is missing or has a type that cannot be read.
     pub async fn of_table(
         scorer: &Scorer,
         job: &Job,
@@ -85,19 +87,24 @@ impl Passing {
                 other => FitError::Data(other.to_string()),
             })
         };
-        let prepare = compile(None)?;
-        if let Some(field) = prepare.source.iter().map(|at| all.typed.field(*at)).find(|field| field.data_type().is_null()) {
-            let name = field.name();
-            let message = format!("column `{name}` has a type that is not supported");
+        let outputs = query.plan.schema();
+        let scorer = with_keys_of(scorer, outputs.as_arrow());
+        let inputs = scorer.inputs();
+        // If an input is missing, the scorer sees all columns, so that its error can list them.
+        let prepare = compile(inputs.iter().all(|name| outputs.has_column_with_unqualified_name(name)).then_some(&inputs[..]))?;
+        let fields: Vec<Field> = prepare.source.iter().map(|at| all.field(*at).clone()).collect();
+        if let Some(field) = fields.iter().find(|field| field.data_type().is_null()) {
+            let message = format!("column `{}` has a type that is not supported", field.name());
             return Err(JobError::at(path, message).hint("cast it to a number, text, boolean, date or timestamp").into());
         }
-        let given = all.only(&prepare.source);
-        let scorer = with_keys_of(scorer, &prepare.schema);
         let compiled = scorer.compile(Arc::clone(&prepare.schema), session)?;
-        let sources = |of: Vec<String>| {
-            compile(Some(&of)).map(|narrow| narrow.source.iter().map(|at| all.typed.field(*at).name().clone()).collect())
+        let sources = |query: &Rowwise| query.source.iter().map(|at| all.field(*at).name().clone()).collect();
+        let (needs, reads) = (sources(&compile(Some(&predicting(&scorer)))?), sources(&prepare));
+        let given = InputColumns {
+            positions: prepare.source.clone(),
+            schema: Arc::new(Schema::new(fields)),
+            spelling: default_spelling(),
         };
-        let (needs, reads) = (sources(predicting(&scorer))?, sources(scorer.inputs())?);
         Ok(Self { scorer: compiled, given, prepare: Some(prepare), needs, reads, tally: None })
     }
 
@@ -127,7 +134,7 @@ impl Passing {
     /// # Errors
     /// Where a value does not fit the type that its column was trained with.
     pub fn score(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
-        let given = self.given.take(rows)?;
+        let given = self.given.read(rows)?;
         let Some(prepare) = &self.prepare else { return self.score_prepared(&given) };
         let prepared = prepare.evaluate(given.columns().to_vec(), given.num_rows()).map_err(|e| unreadable(&e))?;
         let scored = self.score_prepared(&prepared.batch)?;
@@ -160,34 +167,28 @@ impl Passing {
 
 /// The query of a job, planned over the columns of its one table.
 struct PlannedTable {
-    /// The columns of the table.
-    all: Given,
+    /// The columns of the table, as the query reads them.
+    all: SchemaRef,
     query: sql::Query,
     /// The location of the query in the job file.
     path: String,
 }
 
 async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: i64) -> Result<PlannedTable, FitError> {
-    let (views, tables): (Vec<_>, Vec<_>) = job.tables.iter().partition(|table| table.sql.is_some());
+    let tables: Vec<_> = job.tables.iter().filter(|table| table.sql.is_none()).collect();
     let [table] = tables[..] else { return Err(not_by_row(job)) };
-    let known = |name: &str| table.types.get(name).and_then(|kind| types::parse(kind));
-    let mut all = Given::new(rows, (0..rows.fields().len()).collect(), known);
-    // New rows have no label yet, and need no weight.
-    for role in job.columns.target.iter().chain(&job.columns.weight) {
-        if let Some(kind) = known(role) {
-            all = all.with(role, kind);
-        }
-    }
-    // What cannot be read stays a null for the planner, which says so where the query wants it.
-    let all = all.typed(given::source_schema(&all.meant));
-    let shape = TableShape { name: table.name.clone(), schema: Arc::clone(&all.typed), provider: None };
-    let view = |view: &&sheaf_job::Table| Some(View { name: view.name.clone(), sql: view.sql.clone()?, again: view.again });
-    let views = sql::view_texts(&views.iter().filter_map(view).collect::<Vec<_>>());
-    let (path, text) = match &job.prepare {
-        Some(text) => ("prepare".to_owned(), text.clone()),
-        None => (format!("tables.{}", table.name), sql::whole_table(&table.name)),
+    // A column of an unsupported type is null to the planner. It is an error only if the model depends on it.
+    let field = |field: &Arc<Field>| {
+        let trained = table.types.get(field.name()).and_then(|kind| types::parse(kind));
+        Field::new(field.name(), sql_type(field, trained).unwrap_or(DataType::Null), true)
     };
-    let query = sql::plan(session, &[shape], &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
+    let all = Arc::new(Schema::new(flat_schema(rows)?.fields().iter().map(field).collect::<Vec<_>>()));
+    let shapes = [TableShape { name: table.name.clone(), schema: Arc::clone(&all), provider: None }];
+    let mut adapted = JobQuery::new(job)?;
+    // Its warnings are about JSON files only.
+    scoring::adapt(session, job, (&shapes, &[]), &mut adapted, now_ns).await;
+    let JobQuery { path, text, views } = adapted;
+    let query = sql::plan(session, &shapes, &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
     Ok(PlannedTable { all, query, path })
 }
 
@@ -221,6 +222,3 @@ fn not_by_row(job: &Job) -> FitError {
 fn unreadable(error: &DataFusionError) -> FitError {
     FitError::Data(format!("the rows cannot be read: {}", error.strip_backtrace()))
 }
-
-/// The type by which a model or query knows a column.
-type Known = Option<DataType>;

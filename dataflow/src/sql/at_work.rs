@@ -1,6 +1,6 @@
-//! What the text of a job's SQL says about its model at work: which rows it takes, and whether another job's rows mean the same.
+//! Compares the SQL of two jobs, to tell whether their prepared columns mean the same.
 
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Query, Select, SelectItem, SetExpr, Statement, Value};
+use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement};
 use sheaf_job::Job;
 
 use super::{text, whole_table};
@@ -21,29 +21,6 @@ fn is_column(expr: &Expr, name: &str) -> bool {
         Expr::CompoundIdentifier(path) => path.last().is_some_and(|own| own.value.eq_ignore_ascii_case(name)),
         _ => false,
     }
-}
-
-/// A job's `prepare` without the condition `TARGET IS NOT NULL`: rows at work have no label yet. Where windows or groups depend
-/// on the rows that are left, it stays.
-pub fn before_labels(job: &Job) -> Option<String> {
-    fn lift(condition: &mut Expr, target: &str) -> bool {
-        match condition {
-            Expr::Nested(inner) => lift(inner, target),
-            Expr::BinaryOp { left, op: BinaryOperator::And, right } => lift(left, target) | lift(right, target),
-            Expr::IsNotNull(column) if is_column(column, target) => {
-                *condition = Expr::value(Value::Boolean(true));
-                true
-            }
-            _ => false,
-        }
-    }
-    let lifted = || {
-        let mut query = parsed(job.prepare.as_ref()?)?;
-        let select = outermost(&mut query)
-            .filter(|select| ![" OVER ", " GROUP BY "].iter().any(|word| select.to_string().contains(word)))?;
-        lift(select.selection.as_mut()?, job.columns.target.as_ref()?).then(|| query.to_string())
-    };
-    lifted().or_else(|| job.prepare.clone())
 }
 
 /// The first of some prepared columns that a newer job may make in another way than an older one. Which rows the outermost WHERE
@@ -111,15 +88,6 @@ mod tests {
         let mut job = Job { prepare: Some(sql.into()), ..Job::named("j") };
         job.columns.target = Some("y".into());
         job
-    }
-
-    #[test]
-    fn only_the_wish_for_a_label_is_lifted() {
-        let lifted = before_labels(&job("SELECT * FROM t WHERE a > $least AND (t.y IS NOT NULL)"));
-        assert_eq!(lifted.as_deref(), Some("SELECT * FROM t WHERE a > $least AND (true)"));
-        for sql in ["select * from t where a > 0 or y is not null", "select sum(a) over () from t where y is not null"] {
-            assert_eq!(before_labels(&job(sql)).as_deref(), Some(sql));
-        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod namesakes;
 mod nulls;
 mod reached;
 mod rules;
+pub(crate) mod scoring;
 mod shape;
 mod syntax;
 #[cfg(test)]
@@ -178,14 +179,15 @@ struct Planned {
     relations: u64,
 }
 
-async fn one(
+/// Parses, binds and plans one statement, without applying Sheaf's rules.
+async fn plan_as_written(
     scope: &Scope,
     known: &Names,
     sql: &str,
     values: &BTreeMap<String, Param>,
     now_ns: i64,
-    (path, any_rows): (&str, bool),
-) -> Result<Planned, JobError> {
+    path: &str,
+) -> Result<(LogicalPlan, text::Seen, params::Used), JobError> {
     // Only a statement that cannot be planned otherwise has its namesakes told apart: it shows in names of columns.
     let mut apart = false;
     let (plan, seen, used) = loop {
@@ -207,6 +209,18 @@ async fn one(
         return Err(JobError::at(path, "the SELECT has no columns").hint("write SELECT * for all of them"));
     }
     limits::check(&plan, path)?;
+    Ok((plan, seen, used))
+}
+
+async fn one(
+    scope: &Scope,
+    known: &Names,
+    sql: &str,
+    values: &BTreeMap<String, Param>,
+    now_ns: i64,
+    (path, any_rows): (&str, bool),
+) -> Result<Planned, JobError> {
+    let (plan, seen, used) = plan_as_written(scope, known, sql, values, now_ns, path).await?;
     let divisions = division::warnings(&plan, path);
     syntax::check(&plan, path)?;
     let plan = rules::as_sql_has_it(plan, path)?;

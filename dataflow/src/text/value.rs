@@ -265,15 +265,6 @@ pub(super) fn read(texts: &ArrayRef, to: &DataType, options: &CsvOptions) -> Res
     Ok(Err(Misfit { row, value: texts.as_string::<i32>().value(row).to_owned() }))
 }
 
-/// Fields of a column of delimited text that came in no file, as values of a type.
-///
-/// # Errors
-/// The first one that is none, for people.
-pub fn fields(texts: &ArrayRef, column: &str, to: &DataType, options: &CsvOptions) -> Result<ArrayRef, String> {
-    let read = read(texts, to, &options.of_column(column)).map_err(|e| e.to_string())?;
-    read.map_err(|Misfit { row, value }| format!("row {} has `{value:.60}`", row + 1))
-}
-
 /// Whether some float is no number: text means that a value is missing.
 fn has_nan(values: &ArrayRef) -> bool {
     match values.data_type() {

@@ -8,6 +8,7 @@ use arrow::ipc::root_as_message;
 use arrow::ipc::writer::StreamWriter;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use sheaf_dataflow::score::flatten_structs;
 use sheaf_records::fault::Fault;
 use sheaf_score::columns::Given;
 
@@ -40,6 +41,7 @@ pub fn of_arrow(bytes: &[u8], most_bytes: usize) -> Result<Given, Refusal> {
     };
     // The library takes some damage for a fault of its own.
     let batch = std::panic::catch_unwind(read).map_err(|_| wrong(""))?.map_err(|e| wrong(&format!(": {e}")))?;
+    let batch = flatten_structs(&batch).map_err(Fault::from)?;
     let mut names = std::collections::BTreeSet::new();
     match batch.schema_ref().fields().iter().find(|field| !names.insert(field.name())) {
         Some(field) => Err(bad(format!("column `{}` is given twice", field.name()))),

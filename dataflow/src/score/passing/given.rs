@@ -1,111 +1,88 @@
-//! Columns as other programs have them, made what a model or its query knows: whole numbers that are floats since some are
-//! missing, times of another unit, columns of nothing but nulls.
+//! Selects the columns of incoming Arrow batches and converts them to the types that a model or its query reads.
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::{is_null, nullif};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use sheaf_job::CsvOptions;
 
-use super::{Known, unreadable};
+use super::unreadable;
+use crate::convert::convert;
 use crate::features::FitError;
-use crate::rowwise::as_prepared;
-use crate::types;
+use crate::{rowwise, types};
 
-/// Floats up to here hold every whole number.
-const WHOLE: f64 = 9_007_199_254_740_992.0;
-
-/// Some columns of batches, and what they are read as.
-pub(super) struct Given {
-    /// Where each stands; a column that is not there is nothing but nulls.
-    read: Vec<Option<usize>>,
-    /// What they mean, by name.
-    pub(super) meant: SchemaRef,
-    /// The types that they are given out with.
-    pub(super) typed: SchemaRef,
+/// The columns that are read from each batch.
+pub(super) struct InputColumns {
+    /// The position of each column in a [flattened](flatten_structs) batch.
+    pub positions: Vec<usize>,
+    /// The names of the columns and the types that they are converted to.
+    pub schema: SchemaRef,
+    /// How values are spelled in text.
+    pub spelling: CsvOptions,
 }
 
-impl Given {
-    /// The columns `read` of batches of `rows`.
-    pub(super) fn new(rows: &Schema, read: Vec<usize>, known: impl Fn(&str) -> Known) -> Self {
-        let fields = read.iter().map(|at| meant(rows.field(*at), known(rows.field(*at).name())));
-        let meant = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        Self { read: read.into_iter().map(Some).collect(), typed: Arc::clone(&meant), meant }
-    }
-
-    /// The same with a column of nulls, unless there is one of this name.
-    pub(super) fn with(mut self, name: &str, kind: DataType) -> Self {
-        if self.meant.column_with_name(name).is_none() {
-            let fields = self.meant.fields().iter().cloned().chain([Arc::new(Field::new(name, kind, true))]);
-            self.meant = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-            self.read.push(None);
-        }
-        self
-    }
-
-    /// The same, given out with these types.
-    pub(super) fn typed(&self, typed: SchemaRef) -> Self {
-        Self { read: self.read.clone(), meant: Arc::clone(&self.meant), typed }
-    }
-
-    /// Some of these columns, by their place among them.
-    pub(super) fn only(&self, places: &[usize]) -> Self {
-        let of =
-            |schema: &SchemaRef| Arc::new(Schema::new(places.iter().map(|at| schema.field(*at).clone()).collect::<Vec<_>>()));
-        Self { read: places.iter().map(|at| self.read[*at]).collect(), meant: of(&self.meant), typed: of(&self.typed) }
-    }
-
-    /// The columns of a batch.
+impl InputColumns {
+    /// Returns the converted columns of a batch.
     ///
     /// # Errors
-    /// Where a value has no place in the type that is known.
-    pub(super) fn take(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
-        let column = |(at, field): (&Option<usize>, &Arc<Field>)| match at {
-            Some(at) => whole(rows.column(*at), field),
-            None => Ok(new_null_array(field.data_type(), rows.num_rows())),
+    /// A value does not fit the type of its column.
+    pub fn read(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+        let rows = flatten_structs(rows)?;
+        let column = |(at, field): (&usize, &Arc<Field>)| {
+            convert(field.name(), rows.column(*at), field.data_type(), &self.spelling).map_err(|e| FitError::Data(e.to_string()))
         };
-        let columns = self.read.iter().zip(self.meant.fields()).map(column);
-        let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
-        let columns = columns.collect::<Result<_, _>>()?;
-        let rows = RecordBatch::try_new_with_options(Arc::clone(&self.meant), columns, &options);
-        as_prepared(&rows.map_err(|e| unreadable(&e.into()))?, &self.typed).map_err(|e| unreadable(&e))
+        let columns = self.positions.iter().zip(self.schema.fields()).map(column).collect::<Result<_, _>>()?;
+        rowwise::batch(&self.schema, columns, rows.num_rows()).map_err(|e| unreadable(&e))
     }
 }
 
-/// The types under which SQL sees columns; null where it sees none.
-pub(super) fn source_schema(columns: &Schema) -> SchemaRef {
-    let field = |field: &Arc<Field>| {
-        let kind = types::source_type(field.data_type()).unwrap_or(DataType::Null);
-        Field::new(field.name(), kind, true)
-    };
-    Arc::new(Schema::new(columns.fields().iter().map(field).collect::<Vec<_>>()))
-}
-
-/// The column as it may have been known.
-fn meant(given: &Field, known: Known) -> Field {
-    let meant = match (given.data_type(), known) {
-        (DataType::Null, known) => known.unwrap_or(DataType::Float64),
-        (DataType::Float32 | DataType::Float64, Some(known)) if known.is_integer() => DataType::Int64,
-        (DataType::Timestamp(..), Some(known @ DataType::Timestamp(..))) => known,
-        (given, _) => given.clone(),
-    };
-    Field::new(given.name(), meant, true)
-}
-
-/// The column in that type; floats that are no whole numbers are refused where these are meant.
-fn whole(column: &ArrayRef, meant: &Field) -> Result<ArrayRef, FitError> {
-    if column.data_type() == meant.data_type() {
-        return Ok(Arc::clone(column));
+/// Returns the type that SQL would see if the column came from a file, or `None` if it is not supported. A column of the
+/// type null, as pandas gives for a column of `None`, has the type `trained`.
+pub(super) fn sql_type(field: &Field, trained: Option<DataType>) -> Option<DataType> {
+    match field.data_type() {
+        DataType::Null => trained.or(Some(DataType::Float64)),
+        DataType::Dictionary(_, values) if values.is_null() => trained.or(Some(DataType::Float64)),
+        _ => types::parse(&types::name_of(field)).or(trained),
     }
-    let to = |column: &ArrayRef, kind: &DataType| cast(column, kind).map_err(|e| unreadable(&e.into()));
-    if column.data_type().is_floating() && meant.data_type().is_integer() {
-        let wide = to(column, &DataType::Float64)?;
-        // NaN is how some programs write that a number is missing.
-        let broken = |x: &f64| !x.is_nan() && (x.fract() != 0.0 || x.abs() > WHOLE);
-        if let Some(found) = wide.as_primitive::<Float64Type>().iter().flatten().find(broken) {
-            let name = meant.name();
-            return Err(FitError::Data(format!("column `{name}` holds {found}; the model knows whole numbers there")));
+}
+
+/// Returns the schema of [flattened](flatten_structs) batches.
+pub(super) fn flat_schema(rows: &Schema) -> Result<SchemaRef, FitError> {
+    Ok(flatten_structs(&RecordBatch::new_empty(Arc::new(rows.clone())))?.schema())
+}
+
+/// Replaces each struct column by its fields, named as the JSON reader names them: `user.age` becomes `user_age`.
+/// Spark ML vectors stay as they are.
+///
+/// # Errors
+/// Arrow cannot build the batch.
+pub fn flatten_structs(rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+    fn push(field: Field, array: ArrayRef, flat: &mut (Vec<Field>, Vec<ArrayRef>)) -> Result<(), ArrowError> {
+        let Some(records) = array.as_struct_opt().filter(|_| types::name_of(&field) != types::VECTOR) else {
+            flat.0.push(field);
+            flat.1.push(array);
+            return Ok(());
+        };
+        for (child, values) in records.fields().iter().zip(records.columns()) {
+            let has_gaps = records.null_count() > 0 && !values.data_type().is_null();
+            let values = if has_gaps { nullif(values, &is_null(records)?)? } else { Arc::clone(values) };
+            push(Field::new(format!("{}_{}", field.name(), child.name()), child.data_type().clone(), true), values, flat)?;
         }
+        Ok(())
     }
-    to(column, meant.data_type())
+
+    if rows.columns().iter().all(|column| column.as_struct_opt().is_none()) {
+        return Ok(rows.clone());
+    }
+    let flatten = || {
+        let mut flat = (Vec::new(), Vec::new());
+        for (field, array) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+            push(field.as_ref().clone(), Arc::clone(array), &mut flat)?;
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+        RecordBatch::try_new_with_options(Arc::new(Schema::new(flat.0)), flat.1, &options)
+    };
+    flatten().map_err(|e| unreadable(&e.into()))
 }

@@ -5,11 +5,12 @@ use arrow::datatypes::Schema;
 use datafusion::prelude::SessionContext;
 use sheaf_job::{Job, JobError};
 
+use super::given::{InputColumns, flatten_structs, sql_type};
 use super::lineage::run_traced;
 use super::{Passing, PlannedTable, plan_table, take_rows, unreadable};
+use crate::convert::default_spelling;
 use crate::features::FitError;
 use crate::sql::{self, QueryShape};
-use crate::types;
 
 /// The prepared rows of a table, and the input row that each belongs to.
 pub struct WholeTable {
@@ -30,14 +31,13 @@ impl WholeTable {
     /// The query fails, or it merges or repeats rows, so that its rows cannot be matched with those of the table.
     pub async fn prepare(job: &Job, rows: &RecordBatch, session: &SessionContext, now_ns: i64) -> Result<Self, FitError> {
         // Columns of unsupported types are left out. The planner reports them as missing if the query reads them.
-        let is_readable = |at: &usize| {
-            let kind = rows.column(*at).data_type();
-            kind.is_null() || types::source_type(kind).is_some()
-        };
+        let rows = flatten_structs(rows)?;
+        let is_readable = |at: &usize| sql_type(rows.schema_ref().field(*at), None).is_some();
         let readable: Vec<usize> = (0..rows.num_columns()).filter(is_readable).collect();
         let rows = rows.project(&readable).map_err(|e| unreadable(&e.into()))?;
         let PlannedTable { all, query, path } = plan_table(job, rows.schema_ref(), session, now_ns).await?;
-        let input = all.take(&rows)?;
+        let input = InputColumns { positions: (0..rows.num_columns()).collect(), schema: all, spelling: default_spelling() }
+            .read(&rows)?;
         let traced = run_traced(session, query.plan, &input).await.map_err(|e| JobError::at(&path, sql::message(&e)))?;
         let Some(positions) = traced.positions else {
             let message = format!(

@@ -1,0 +1,64 @@
+//! `as_trained(value, how)`: converts a column to the type that a model was trained with ([`crate::convert`]).
+//!
+//! Scoring adds this function to the model's SQL. It is not offered to users.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_datafusion_err, plan_err};
+use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
+use sheaf_job::CsvOptions;
+
+use super::from_text::How;
+use crate::convert::convert;
+use crate::types;
+
+const NAME: &str = "as_trained";
+
+/// The function.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct AsTrained;
+
+/// Returns the SQL that converts the expression `value` to the type `kind` of a training column.
+pub(crate) fn call(value: &str, column: &str, kind: &str, spelling: &CsvOptions) -> String {
+    let how = How { column: column.to_owned(), kind: kind.to_owned(), csv: spelling.clone() };
+    format!("{NAME}({value}, '{}')", serde_json::json!(how).to_string().replace('\'', "''"))
+}
+
+fn parse_how(argument: Option<&ScalarValue>) -> Result<(How, DataType)> {
+    let text = argument.and_then(|argument| argument.try_as_str().flatten());
+    let parsed = text.and_then(|text| serde_json::from_str::<How>(text).ok());
+    let typed = parsed.and_then(|how| types::parse(&how.kind).map(|kind| (how, kind)));
+    typed.ok_or_else(|| plan_datafusion_err!("{NAME} is an internal function; use CAST"))
+}
+
+impl ScalarUDFImpl for AsTrained {
+    fn name(&self) -> &str {
+        NAME
+    }
+
+    fn signature(&self) -> &Signature {
+        static TWO: LazyLock<Signature> = LazyLock::new(|| Signature::any(2, Volatility::Immutable));
+        &TWO
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        plan_err!("the type of {NAME} depends on its second argument")
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
+        let (_, kind) = parse_how(args.scalar_arguments.get(1).copied().flatten())?;
+        Ok(Arc::new(Field::new(NAME, kind, true)))
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let [values, ColumnarValue::Scalar(how)] = args.args.as_slice() else { return exec_err!("{NAME} takes two arguments") };
+        let (how, kind) = parse_how(Some(how))?;
+        let apply = |array: &ArrayRef| convert(&how.column, array, &kind, &how.csv).map_err(|e| exec_datafusion_err!("{e}"));
+        Ok(match values {
+            ColumnarValue::Array(array) => ColumnarValue::Array(apply(array)?),
+            ColumnarValue::Scalar(value) => ColumnarValue::Scalar(ScalarValue::try_from_array(&apply(&value.to_array()?)?, 0)?),
+        })
+    }
+}

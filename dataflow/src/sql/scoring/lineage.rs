@@ -1,0 +1,260 @@
+//! Column lineage: the table columns that each output column and each predicate of a plan depends on.
+
+use std::collections::{BTreeSet, HashMap};
+
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, TableReference};
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
+
+use super::predicates::unmark;
+
+/// Indices into [`ColumnLineage::origins`].
+pub(super) type OriginSet = BTreeSet<usize>;
+
+/// A column of one scan. A table that is scanned twice has two origins for each column.
+pub(super) struct ScanColumn {
+    pub table: String,
+    pub column: String,
+    pub is_temporal: bool,
+}
+
+/// What a value depends on.
+#[derive(Clone, Default)]
+pub(super) struct ValueSources {
+    /// The origins in the same row. An aggregate, a window function or a subquery is an origin of its own.
+    pub direct: OriginSet,
+    /// These origins, and all that they are computed from.
+    pub all: OriginSet,
+}
+
+impl ValueSources {
+    pub fn add(&mut self, other: &ValueSources) {
+        self.direct.extend(&other.direct);
+        self.all.extend(&other.all);
+    }
+}
+
+/// One use of a marked predicate. A view that is read twice has two uses of each predicate.
+pub(super) struct PredicateUse {
+    pub number: usize,
+    pub sources: ValueSources,
+    /// Whether it is `IS NOT NULL`.
+    pub is_null_check: bool,
+    /// Whether a window, an aggregate, DISTINCT or LIMIT reads the rows that it keeps.
+    pub affects_other_rows: bool,
+}
+
+/// The lineage of a plan.
+#[derive(Default)]
+pub(super) struct ColumnLineage {
+    /// `None` stands for the result of an aggregate, a window function or a subquery.
+    pub origins: Vec<Option<ScanColumn>>,
+    pub outputs: Vec<(String, ValueSources)>,
+    pub predicates: Vec<PredicateUse>,
+    /// The origins of join conditions and unmarked filters.
+    pub conditions: OriginSet,
+    /// The origins that rows are grouped, sorted or deduplicated by.
+    pub keys: OriginSet,
+    /// The origins that the query does more with than pass them on.
+    pub computed: OriginSet,
+}
+
+/// The input columns of a plan node by name, and those of the enclosing queries.
+struct InputScope<'a> {
+    columns: HashMap<String, Vec<(Option<TableReference>, ValueSources)>>,
+    outer: Option<&'a InputScope<'a>>,
+}
+
+impl InputScope<'_> {
+    fn add(&mut self, schema: &DFSchema, sources: &[ValueSources]) {
+        for ((qualifier, field), sources) in schema.iter().zip(sources) {
+            self.columns.entry(field.name().clone()).or_default().push((qualifier.cloned(), sources.clone()));
+        }
+    }
+
+    fn find(&self, column: &Column) -> ValueSources {
+        let mut found = ValueSources::default();
+        for (qualifier, sources) in self.columns.get(&column.name).into_iter().flatten() {
+            if column.relation.as_ref().zip(qualifier.as_ref()).is_none_or(|(wanted, own)| wanted.resolved_eq(own)) {
+                found.add(sources);
+            }
+        }
+        found
+    }
+}
+
+/// What reads the rows of a plan node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum RowConsumer {
+    /// Each row goes to the result by itself.
+    Result,
+    /// A window, an aggregate, DISTINCT or LIMIT.
+    OtherRows,
+    /// An expression or a lateral join.
+    Subquery,
+}
+
+impl ColumnLineage {
+    /// Traces a plan whose views are inlined.
+    pub fn trace(plan: &LogicalPlan) -> Self {
+        let mut lineage = Self::default();
+        let sources = lineage.trace_node(plan, None, RowConsumer::Result);
+        lineage.outputs = plan.schema().fields().iter().map(|field| field.name().clone()).zip(sources).collect();
+        lineage
+    }
+
+    /// Returns the sources of each output column of a node.
+    fn trace_node(&mut self, plan: &LogicalPlan, outer: Option<&InputScope<'_>>, consumer: RowConsumer) -> Vec<ValueSources> {
+        use LogicalPlan as P;
+        let below = match plan {
+            P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Join(_) | P::Union(_) | P::Unnest(_) | P::Sort(_) => {
+                consumer
+            }
+            P::Subquery(_) => RowConsumer::Subquery,
+            _ => consumer.max(RowConsumer::OtherRows),
+        };
+        let mut scope = InputScope { columns: HashMap::new(), outer };
+        let mut inputs = Vec::new();
+        for input in plan.inputs() {
+            // The right side of a lateral join sees the left side.
+            let sources = self.trace_node(input, Some(&scope), below);
+            scope.add(input.schema(), &sources);
+            inputs.push(sources);
+        }
+        self.trace_row_selection(plan, &scope, &inputs, consumer);
+        self.trace_outputs(plan, &scope, inputs)
+    }
+
+    /// Records what decides which rows a node returns.
+    fn trace_row_selection(
+        &mut self,
+        plan: &LogicalPlan,
+        scope: &InputScope<'_>,
+        inputs: &[Vec<ValueSources>],
+        consumer: RowConsumer,
+    ) {
+        match plan {
+            LogicalPlan::Filter(filter) => {
+                for conjunct in split_conjunction(&filter.predicate) {
+                    let sources = self.trace_computation(conjunct, scope);
+                    match unmark(conjunct).filter(|_| consumer != RowConsumer::Subquery) {
+                        Some((number, predicate)) => {
+                            let is_null_check = matches!(predicate, Expr::IsNotNull(_))
+                                || matches!(predicate, Expr::Not(inner) if matches!(**inner, Expr::IsNull(_)));
+                            let affects_other_rows = consumer == RowConsumer::OtherRows;
+                            self.predicates.push(PredicateUse { number, sources, is_null_check, affects_other_rows });
+                        }
+                        None => self.conditions.extend(sources.all),
+                    }
+                }
+            }
+            LogicalPlan::Join(_) | LogicalPlan::Unnest(_) => {
+                let sources = self.trace_all(&plan.expressions(), scope);
+                self.conditions.extend(sources.all);
+            }
+            LogicalPlan::Aggregate(aggregate) => {
+                let sources = self.trace_all(&aggregate.group_expr, scope);
+                self.keys.extend(sources.all);
+            }
+            LogicalPlan::Sort(_) | LogicalPlan::Distinct(Distinct::On(_)) => {
+                let sources = self.trace_all(&plan.expressions(), scope);
+                self.keys.extend(sources.all);
+            }
+            LogicalPlan::Distinct(Distinct::All(_)) => self.keys.extend(inputs.iter().flatten().flat_map(|sources| &sources.all)),
+            // A union casts its inputs to a common type.
+            LogicalPlan::Union(_) => self.computed.extend(inputs.iter().flatten().flat_map(|sources| &sources.all)),
+            _ => {}
+        }
+    }
+
+    fn trace_outputs(&mut self, plan: &LogicalPlan, scope: &InputScope<'_>, inputs: Vec<Vec<ValueSources>>) -> Vec<ValueSources> {
+        let width = plan.schema().fields().len();
+        let by_position = |at: usize| {
+            let mut merged = ValueSources::default();
+            inputs.iter().filter_map(|input| input.get(at)).for_each(|sources| merged.add(sources));
+            merged
+        };
+        match plan {
+            LogicalPlan::TableScan(scan) => {
+                let columns = scan.projected_schema.fields().iter().map(|field| ScanColumn {
+                    table: scan.table_name.table().to_owned(),
+                    column: field.name().clone(),
+                    is_temporal: field.data_type().is_temporal(),
+                });
+                columns.map(|column| self.new_origin(Some(column), OriginSet::new())).collect()
+            }
+            LogicalPlan::Projection(projection) => projection.expr.iter().map(|expr| self.trace_value(expr, scope)).collect(),
+            LogicalPlan::Distinct(Distinct::On(on)) => on.select_expr.iter().map(|expr| self.trace_value(expr, scope)).collect(),
+            LogicalPlan::Window(window) => {
+                let passed = (0..window.input.schema().fields().len()).map(by_position);
+                passed.chain(window.window_expr.iter().map(|expr| self.trace_derived(expr, scope))).collect()
+            }
+            LogicalPlan::Aggregate(aggregate) => {
+                let mut columns: Vec<ValueSources> = match &aggregate.group_expr[..] {
+                    [sets @ Expr::GroupingSet(_)] => vec![self.trace_computation(sets, scope); width - aggregate.aggr_expr.len()],
+                    keys => keys.iter().map(|expr| self.trace_value(expr, scope)).collect(),
+                };
+                columns.extend(aggregate.aggr_expr.iter().map(|expr| self.trace_derived(expr, scope)));
+                columns
+            }
+            LogicalPlan::Unnest(unnest) => unnest.dependency_indices.iter().copied().map(by_position).collect(),
+            LogicalPlan::Join(_) => plan.schema().columns().iter().map(|column| scope.find(column)).collect(),
+            _ => (0..width).map(by_position).collect(),
+        }
+    }
+
+    fn new_origin(&mut self, column: Option<ScanColumn>, mut inputs: OriginSet) -> ValueSources {
+        let origin = self.origins.len();
+        self.origins.push(column);
+        inputs.insert(origin);
+        ValueSources { direct: OriginSet::from([origin]), all: inputs }
+    }
+
+    /// Traces an expression that may be a plain column.
+    fn trace_value(&mut self, expr: &Expr, scope: &InputScope<'_>) -> ValueSources {
+        match expr {
+            Expr::Alias(alias) => self.trace_value(&alias.expr, scope),
+            Expr::Column(column) => scope.find(column),
+            _ => self.trace_computation(expr, scope),
+        }
+    }
+
+    /// Traces an aggregate or a window function.
+    fn trace_derived(&mut self, expr: &Expr, scope: &InputScope<'_>) -> ValueSources {
+        let inputs = self.trace_computation(expr, scope).all;
+        self.new_origin(None, inputs)
+    }
+
+    fn trace_all(&mut self, exprs: &[Expr], scope: &InputScope<'_>) -> ValueSources {
+        let mut merged = ValueSources::default();
+        exprs.iter().for_each(|expr| merged.add(&self.trace_computation(expr, scope)));
+        merged
+    }
+
+    fn trace_computation(&mut self, expr: &Expr, scope: &InputScope<'_>) -> ValueSources {
+        let mut sources = ValueSources::default();
+        let mut subqueries = Vec::new();
+        // The visitor never fails.
+        let _ = expr.apply(|node| {
+            match node {
+                Expr::Column(column) => sources.add(&scope.find(column)),
+                Expr::OuterReferenceColumn(_, column) => {
+                    std::iter::successors(scope.outer, |scope| scope.outer).for_each(|outer| sources.add(&outer.find(column)));
+                }
+                Expr::ScalarSubquery(subquery) => subqueries.push(subquery),
+                Expr::Exists(exists) => subqueries.push(&exists.subquery),
+                Expr::InSubquery(within) => subqueries.push(&within.subquery),
+                Expr::SetComparison(comparison) => subqueries.push(&comparison.subquery),
+                _ => {}
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
+        for subquery in subqueries {
+            let outputs = self.trace_node(&subquery.subquery, Some(scope), RowConsumer::Subquery);
+            sources.add(&self.new_origin(None, outputs.into_iter().flat_map(|output| output.all).collect()));
+        }
+        self.computed.extend(&sources.all);
+        sources
+    }
+}

@@ -1,0 +1,186 @@
+//! Adapts a model's SQL to the rows that it scores. Files, Arrow streams and HTTP requests all use this rewrite.
+//!
+//! The query is planned over the tables as training saw them, and its column lineage shows what the model depends on:
+//!
+//! * Filters that only serve the label are removed, because new rows have no label.
+//! * A view in front of each table converts columns to their training types, and adds nulls for absent columns that the
+//!   model does not need.
+//! * Output columns that depend on those nulls are removed again.
+
+mod lineage;
+mod predicates;
+mod tables;
+mod usage;
+
+use std::collections::BTreeSet;
+
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::prelude::SessionContext;
+use futures::future::BoxFuture;
+use sheaf_job::{Job, JobError, LabelUse, ScoringInput, Table};
+
+use self::lineage::ColumnLineage;
+use self::predicates::PredicateCounter;
+use self::tables::TableComparison;
+use self::usage::{ColumnSet, QueryUsage, columns_of};
+use super::catalog::{Names, Scope};
+use super::{TableShape, ViewText, history, plan_as_written, view_texts, whole_table};
+use crate::dataset::View;
+
+/// The name under which the job's own query becomes a view, if output columns are removed from it.
+const PREPARED: &str = "prepared";
+
+/// A job's query and the views that it may read.
+pub(crate) struct JobQuery {
+    /// The query's place in the job file.
+    pub(crate) path: String,
+    pub(crate) text: String,
+    pub(crate) views: Vec<ViewText>,
+}
+
+impl JobQuery {
+    /// Returns the query as the job has it. Without `prepare`, it selects the job's last table.
+    pub(crate) fn new(job: &Job) -> Result<Self, JobError> {
+        let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables")) };
+        let view = |table: &Table| Some(View { name: table.name.clone(), sql: table.sql.clone()?, again: table.again });
+        let views = view_texts(&job.tables.iter().filter_map(view).collect::<Vec<_>>());
+        Ok(match &job.prepare {
+            Some(text) => Self { path: "prepare".to_owned(), text: text.clone(), views },
+            None => Self { path: format!("tables.{}", last.name), text: whole_table(&last.name), views },
+        })
+    }
+}
+
+/// Rewrites the query of a job that scores rows ([`Job::scoring`]), and returns warnings about the tables.
+/// `json_tables` names the tables that are JSON files.
+///
+/// A query that cannot be planned over the training tables is left as it is, so that the planner reports the error.
+#[inline(never)]
+pub(crate) fn adapt<'a>(
+    session: &'a SessionContext,
+    job: &'a Job,
+    (tables, json_tables): (&'a [TableShape], &'a [&'a str]),
+    query: &'a mut JobQuery,
+    now_ns: i64,
+) -> BoxFuture<'a, Vec<String>> {
+    Box::pin(async move {
+        let Some(input) = job.scoring.as_deref() else { return Vec::new() };
+        // The model's query is the job's own, or a view that the job's query filters or joins.
+        let model_view = query.views.iter().rposition(|view| view.sql == input.query).filter(|_| query.text != input.query);
+        if model_view.is_none() && query.text != input.query {
+            return Vec::new();
+        }
+        let visible = model_view.unwrap_or(query.views.len());
+        let compare = |table: &'a TableShape| {
+            let trained = input.tables.iter().find(|trained| trained.name == table.name)?;
+            Some(TableComparison::new(trained, table, json_tables.contains(&table.name.as_str())))
+        };
+        let compared: Vec<TableComparison<'a>> = tables.iter().filter_map(compare).collect();
+
+        let mut counter = PredicateCounter::default();
+        let marked_views: Vec<ViewText> =
+            query.views[..visible].iter().map(|view| ViewText { sql: counter.mark(&view.sql), ..view.clone() }).collect();
+        let marked = counter.mark(&input.query);
+        let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
+        if !may_drop_filters && !compared.iter().any(TableComparison::differs) {
+            return Vec::new();
+        }
+        let training_shape = |table: &TableShape| {
+            compared
+                .iter()
+                .find(|known| known.name() == table.name)
+                .map_or_else(|| table.clone(), TableComparison::training_shape)
+        };
+        let shapes: Vec<TableShape> = tables.iter().map(training_shape).collect();
+        let Ok(plan) = plan_views(session, job, &shapes, &marked_views, &marked, now_ns).await else { return Vec::new() };
+
+        let lineage = ColumnLineage::trace(&plan);
+        let absent: ColumnSet<'_> = compared.iter().flat_map(TableComparison::absent_columns).collect();
+        let usage = QueryUsage::analyse(&lineage, input, &job.columns, &absent);
+        remove_filters(query, model_view, &usage.label_filters);
+        // Without SQL of its own, the query names no column that would need a placeholder.
+        let has_sql = tables.iter().all(|table| input.query != whole_table(&table.name));
+        if let Some(list) = select_list(&lineage, &usage, &absent, input, job).filter(|_| has_sql) {
+            select_from_model_query(query, model_view, &list);
+        }
+        let mut warnings = Vec::new();
+        let converting: Vec<ViewText> =
+            compared.iter().filter_map(|table| table.build_view(&usage, has_sql, &mut warnings)).collect();
+        query.views.splice(..0, converting);
+        warnings
+    })
+}
+
+/// Plans a query without the rules that make it reproducible. Those break ties by every column, including the label.
+async fn plan_views(
+    session: &SessionContext,
+    job: &Job,
+    tables: &[TableShape],
+    views: &[ViewText],
+    sql: &str,
+    now_ns: i64,
+) -> Result<LogicalPlan, JobError> {
+    let mut scope = Scope::new(session, tables)?;
+    let known = Names::default();
+    for view in views {
+        let (view_sql, _) = history::specialize_view(&view.sql, &scope)?;
+        let (plan, ..) = plan_as_written(&scope, &known, &view_sql, &job.params, now_ns, &view.path).await?;
+        scope.add_view(view, plan)?;
+    }
+    Ok(plan_as_written(&scope, &known, sql, &job.params, now_ns, "").await?.0)
+}
+
+/// Removes predicates from the model's query and the views before it, numbering them as they were marked.
+fn remove_filters(query: &mut JobQuery, model_view: Option<usize>, numbers: &BTreeSet<usize>) {
+    let mut counter = PredicateCounter::default();
+    let views = query.views.iter_mut().take(model_view.map_or(usize::MAX, |at| at + 1)).map(|view| &mut view.sql);
+    for sql in views.chain(model_view.is_none().then_some(&mut query.text)) {
+        *sql = counter.remove(sql, numbers);
+    }
+}
+
+/// Returns the select list that leaves out the output columns which cannot be computed, or `None` if all can.
+fn select_list(
+    lineage: &ColumnLineage,
+    usage: &QueryUsage<'_>,
+    absent: &ColumnSet<'_>,
+    input: &ScoringInput,
+    job: &Job,
+) -> Option<String> {
+    let is_unknown = |column: &(&str, &str)| absent.contains(column) && !usage.needed.contains(column);
+    let (mut items, mut is_changed) = (Vec::new(), false);
+    for (name, sources) in &lineage.outputs {
+        let columns = columns_of(lineage, &sources.all);
+        let is_label = job.columns.target.as_ref() == Some(name);
+        if columns.iter().any(is_unknown) {
+            is_changed = true;
+        } else if is_label && !usage.label_filters.is_empty() && !input.keep.contains(name) && !input.features.contains(name) {
+            // The filters may have protected the label's expression from values on which it fails.
+            items.push(format!("CAST(NULL AS DOUBLE) AS {}", quote(name)));
+            is_changed = true;
+        } else {
+            items.push(quote(name));
+        }
+    }
+    (is_changed && !items.is_empty()).then(|| items.join(", "))
+}
+
+/// Puts a projection on top of the model's query.
+fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list: &str) {
+    let select = |name: &str| format!("SELECT {list} FROM {}", quote(name));
+    match model_view {
+        Some(at) => {
+            let view = &query.views[at];
+            let projected = ViewText { sql: select(&view.name), again: true, ..view.clone() };
+            query.views.insert(at + 1, projected);
+        }
+        None => {
+            let sql = std::mem::replace(&mut query.text, select(PREPARED));
+            query.views.push(ViewText { name: PREPARED.to_owned(), sql, path: query.path.clone(), again: true });
+        }
+    }
+}
+
+fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}

@@ -1,0 +1,82 @@
+//! Decides from a query's lineage which filters only serve the label, and which table columns scoring needs.
+
+use std::collections::{BTreeSet, HashSet};
+
+use sheaf_job::{LabelUse, Roles, ScoringInput};
+
+use super::lineage::{ColumnLineage, OriginSet, PredicateUse, ValueSources};
+
+/// Columns as pairs of a table name and a column name.
+pub(super) type ColumnSet<'a> = HashSet<(&'a str, &'a str)>;
+
+/// How a model's query uses its predicates and the columns of its tables.
+pub(super) struct QueryUsage<'a> {
+    /// The numbers of the predicates that only serve the label.
+    pub label_filters: BTreeSet<usize>,
+    /// The columns that predictions, or the choice of rows, depend on.
+    pub needed: ColumnSet<'a>,
+    /// The columns that the label depends on, if the label is required.
+    pub label: ColumnSet<'a>,
+    /// The columns that the query does more with than pass them on.
+    pub computed: ColumnSet<'a>,
+}
+
+impl<'a> QueryUsage<'a> {
+    /// Analyses a query. `absent` holds the training columns that the new tables lack.
+    pub fn analyse(lineage: &'a ColumnLineage, input: &ScoringInput, roles: &Roles, absent: &ColumnSet<'_>) -> Self {
+        let features = sources_of(lineage, &input.features);
+        let label = sources_of(lineage, roles.target.iter().chain(&roles.weight));
+        let identity = sources_of(lineage, roles.key.iter().chain(&roles.time).chain(&roles.group));
+        let label_only: OriginSet = &(&label.direct - &features.direct) - &identity.direct;
+
+        let is_absent = |origin: &usize| {
+            let column = lineage.origins[*origin].as_ref();
+            column.is_some_and(|column| absent.contains(&(column.table.as_str(), column.column.as_str())))
+        };
+        let serves_label = |predicate: &PredicateUse| {
+            let direct = &predicate.sources.direct;
+            // A filter on a label column that the rows lack cannot be evaluated at all.
+            if direct.intersection(&label.all).any(is_absent) {
+                return true;
+            }
+            let mut tested = direct.intersection(&label_only).peekable();
+            if tested.peek().is_none() || predicate.affects_other_rows {
+                return false;
+            }
+            // Other conditions on aggregates or times tend to define the population, as `snapshot_day = $day` does.
+            let is_plain = |origin: &usize| {
+                lineage.origins[*origin].as_ref().is_some_and(|column| !column.is_temporal || input.labels == LabelUse::Ignored)
+            };
+            predicate.is_null_check || tested.all(is_plain)
+        };
+        // A predicate in a view that is read twice is dropped only if both uses serve the label.
+        let (dropped, kept): (Vec<&PredicateUse>, Vec<&PredicateUse>) =
+            lineage.predicates.iter().partition(|predicate| input.labels != LabelUse::Required && serves_label(predicate));
+        let numbers = |uses: Vec<&PredicateUse>| uses.iter().map(|predicate| predicate.number).collect::<BTreeSet<_>>();
+        let label_filters = &numbers(dropped) - &numbers(kept);
+
+        let filters = lineage.predicates.iter().filter(|predicate| !label_filters.contains(&predicate.number));
+        let needed = (features.all.iter().chain(&lineage.conditions))
+            .chain(filters.flat_map(|predicate| &predicate.sources.all))
+            .chain(lineage.keys.difference(&label.all));
+        Self {
+            needed: columns_of(lineage, needed),
+            label: columns_of(lineage, label.all.iter().filter(|_| input.labels == LabelUse::Required)),
+            computed: columns_of(lineage, &lineage.computed),
+            label_filters,
+        }
+    }
+}
+
+fn sources_of<'n>(lineage: &ColumnLineage, names: impl IntoIterator<Item = &'n String>) -> ValueSources {
+    let names: HashSet<&String> = names.into_iter().collect();
+    let mut merged = ValueSources::default();
+    lineage.outputs.iter().filter(|(name, _)| names.contains(name)).for_each(|(_, sources)| merged.add(sources));
+    merged
+}
+
+/// Returns the table columns among some origins.
+pub(super) fn columns_of<'a, 'o>(lineage: &'a ColumnLineage, origins: impl IntoIterator<Item = &'o usize>) -> ColumnSet<'a> {
+    let columns = origins.into_iter().filter_map(|origin| lineage.origins[*origin].as_ref());
+    columns.map(|column| (column.table.as_str(), column.column.as_str())).collect()
+}

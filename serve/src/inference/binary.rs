@@ -1,0 +1,105 @@
+//! The binary tensor extension of the Open Inference Protocol, which the Triton and KServe clients use by default.
+//!
+//! The body is a JSON header followed by the raw tensors, in row-major order and little-endian. A `BYTES` element is its
+//! length as four bytes, followed by its content.
+
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Float64Type};
+use axum::http::HeaderMap;
+use serde_json::Value;
+use sheaf_records::fault::Fault;
+
+use crate::body::few_enough;
+use crate::refusal::{Refusal, bad};
+
+/// The HTTP header that gives the length of the JSON part of a body.
+pub const HEADER_LENGTH: &str = "inference-header-content-length";
+
+/// Splits a request body into its JSON and its raw tensors.
+pub fn split_body<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<(&'a [u8], &'a [u8]), Refusal> {
+    let Some(length) = headers.get(HEADER_LENGTH) else { return Ok((body, &[])) };
+    let parts = length.to_str().ok().and_then(|length| body.split_at_checked(length.trim().parse().ok()?));
+    parts.ok_or_else(|| {
+        bad(format!("`Inference-Header-Content-Length` is {length:?}; it must be a number of at most {} bytes", body.len()))
+    })
+}
+
+/// Decodes the raw data of the input `name`.
+pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, Refusal> {
+    fn fixed<const N: usize>(bytes: &[u8], read: impl Fn([u8; N]) -> Value) -> Result<Option<Vec<Value>>, Refusal> {
+        let (elements, rest) = bytes.as_chunks::<N>();
+        few_enough(1, elements.len())?;
+        Ok(rest.is_empty().then(|| elements.iter().copied().map(read).collect()))
+    }
+
+    let values = match datatype {
+        "BOOL" => fixed(bytes, |[byte]| Value::from(byte != 0))?,
+        "INT8" => fixed(bytes, |raw| i8::from_le_bytes(raw).into())?,
+        "INT16" => fixed(bytes, |raw| i16::from_le_bytes(raw).into())?,
+        "INT32" => fixed(bytes, |raw| i32::from_le_bytes(raw).into())?,
+        "INT64" => fixed(bytes, |raw| i64::from_le_bytes(raw).into())?,
+        "UINT8" => fixed(bytes, |raw| u8::from_le_bytes(raw).into())?,
+        "UINT16" => fixed(bytes, |raw| u16::from_le_bytes(raw).into())?,
+        "UINT32" => fixed(bytes, |raw| u32::from_le_bytes(raw).into())?,
+        "UINT64" => fixed(bytes, |raw| u64::from_le_bytes(raw).into())?,
+        "FP32" => fixed(bytes, |raw| float_value(f32::from_le_bytes(raw).into()))?,
+        "FP64" => fixed(bytes, |raw| float_value(f64::from_le_bytes(raw)))?,
+        "BYTES" => decode_strings(bytes),
+        other => {
+            return Err(bad(format!(
+                "input `{name}` has the datatype `{other}`; send BOOL, an integer type, FP32, FP64 or BYTES"
+            )));
+        }
+    };
+    values.ok_or_else(|| {
+        bad(format!("the {} bytes of input `{name}` are not a valid {datatype} tensor; strings must be UTF-8", bytes.len()))
+    })
+}
+
+/// NaN becomes null and infinities become strings, as in a JSON request.
+fn float_value(value: f64) -> Value {
+    if value.is_infinite() { value.to_string().into() } else { value.into() }
+}
+
+fn decode_strings(mut bytes: &[u8]) -> Option<Vec<Value>> {
+    let mut values = Vec::new();
+    while !bytes.is_empty() {
+        let (length, rest) = bytes.split_first_chunk()?;
+        let text;
+        (text, bytes) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        values.push(std::str::from_utf8(text).ok()?.into());
+    }
+    Some(values)
+}
+
+/// Appends the raw data of an output. A null is NaN in a float tensor and an empty string in a `BYTES` tensor.
+/// Integer and boolean outputs have no nulls.
+pub fn encode(column: &ArrayRef, out: &mut Vec<u8>) -> Result<(), Fault> {
+    let as_type = |to: DataType| cast(column, &to).map_err(Fault::internal);
+    match column.data_type() {
+        DataType::Boolean => out.extend(column.as_boolean().values().iter().map(u8::from)),
+        DataType::Float32 | DataType::Float64 => {
+            for value in as_type(DataType::Float64)?.as_primitive::<Float64Type>() {
+                let value = value.unwrap_or(f64::NAN);
+                match column.data_type() {
+                    DataType::Float32 => out.extend((value as f32).to_le_bytes()),
+                    _ => out.extend(value.to_le_bytes()),
+                }
+            }
+        }
+        integer if integer.is_integer() => {
+            // Arrow stores integers in the byte order of the machine, and all supported machines are little-endian.
+            let (data, width) = (column.to_data(), integer.primitive_width().unwrap_or_default());
+            out.extend_from_slice(&data.buffers()[0].as_slice()[data.offset() * width..][..data.len() * width]);
+        }
+        _ => {
+            for text in as_type(DataType::Utf8)?.as_string::<i32>() {
+                let text = text.unwrap_or_default();
+                out.extend((text.len() as u32).to_le_bytes());
+                out.extend_from_slice(text.as_bytes());
+            }
+        }
+    }
+    Ok(())
+}
