@@ -1,7 +1,7 @@
 //! Folders that a job writes, here or in an object store: what becomes of the rows of a dataset, a Parquet file per chunk of
 //! shards, in canonical order. They are written once, through any failure.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow_schema::SchemaRef;
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,26 @@ pub struct Written {
     pub tally: Option<Tally>,
 }
 
+/// The output that workers are writing, until its commit begins.
+///
+/// A job's driver is dropped when a shard fails or the job is cancelled, so it cannot remove the files itself. Its supervisor
+/// holds a clone of this value and does it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct StagedOutput(Arc<Mutex<Option<output::Output>>>);
+
+impl StagedOutput {
+    fn replace(&self, output: Option<output::Output>) -> Option<output::Output> {
+        std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), output)
+    }
+
+    /// Removes the files of an output that was not committed.
+    pub(super) async fn discard(&self) {
+        if let Some(output) = self.replace(None) {
+            output.discard().await;
+        }
+    }
+}
+
 /// Writes a folder as a phase of its own.
 pub async fn write(driver: &mut Driver, dataset: &Dataset, rows: Rows, target: &Target<'_>) -> Result<Written, Fault> {
     if let Some(written) = driver.enter(target.phase, target.detail).await? {
@@ -87,18 +107,14 @@ async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output:
     let files: Vec<String> = (0..chunks.len() as u32 - 1).map(file_name).collect();
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
     let work = Work::Write { dataset: dataset.clone(), rows, chunks, to: Some(output.staging()) };
-    let ended = match driver.stage(plan, work, false).await {
-        Ok(ended) => ended,
-        Err(fault) => {
-            output.discard().await;
-            return Err(fault);
-        }
-    };
+    driver.staged.replace(Some(output));
+    let ended = driver.stage(plan, work, false).await?;
     let written = phases::outputs::<u64>(&ended)?;
     let rows: u64 = written.iter().sum();
     if rows != dataset.rows() {
         return Err(Fault::internal(format!("{rows} rows were written, {} were prepared", dataset.rows())));
     }
+    let output = driver.staged.replace(None).ok_or_else(|| Fault::internal("the output was discarded before its commit"))?;
     Ok(Written { path: output.commit(files.into_iter().zip(written).collect()).await?, rows, tally: tally(&ended)? })
 }
 

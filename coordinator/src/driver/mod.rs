@@ -59,6 +59,7 @@ use crate::event_loop::{DriverOrder, Ended, Input, Opening, Stop};
 use crate::host::{Host, Resume};
 
 use self::checkpoint::{Due, Keeper, Position};
+use self::folder::StagedOutput;
 use self::journal::{Journal, Journalled};
 
 /// Stage numbers that one phase may take.
@@ -92,12 +93,14 @@ pub async fn supervise(context: Context, mut orders: mpsc::UnboundedReceiver<Dri
 }
 
 async fn drive(context: Context, job: JobId, stopped: oneshot::Receiver<Stop>) {
+    let staged = StagedOutput::default();
     let result = tokio::select! {
-        result = AssertUnwindSafe(Driver::run(context.clone(), job.clone())).catch_unwind() => {
+        result = AssertUnwindSafe(Driver::run(context.clone(), job.clone(), staged.clone())).catch_unwind() => {
             result.unwrap_or_else(|_| Err(Fault::internal("the job's driver panicked"))).map_err(Stop::Fail)
         }
         Ok(why) = stopped => Err(why),
     };
+    staged.discard().await;
     ending::end(&context, &job, result).await;
 }
 
@@ -149,6 +152,8 @@ struct Driver {
     /// What stages cost, by phase.
     accounts: Vec<(String, Account)>,
     warnings: Vec<String>,
+    /// The output that workers are writing.
+    staged: StagedOutput,
 }
 
 /// A phase under way.
@@ -169,7 +174,7 @@ impl OpenPhase {
 }
 
 impl Driver {
-    async fn run(context: Context, job: JobId) -> Result<Finish, Fault> {
+    async fn run(context: Context, job: JobId, staged: StagedOutput) -> Result<Finish, Fault> {
         let wanted = job.clone();
         let record = context.read(move |jobs| jobs.0.jobs.get(&wanted).cloned()).await?;
         let record = record.ok_or_else(|| Fault::internal(format!("job {job} not found in the log")))?;
@@ -193,6 +198,7 @@ impl Driver {
             seconds: Vec::new(),
             accounts: Vec::new(),
             warnings: Vec::new(),
+            staged,
         };
         if record.started.is_some() {
             let finished = driver.journal.finished();
