@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
 use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::TreeNode;
 use datafusion::datasource::MemTable;
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
 use datafusion::physical_optimizer::pruning::{PruningPredicateBuilder, PruningStatistics};
 use datafusion::physical_plan::collect;
 use futures::future::BoxFuture;
@@ -22,7 +22,7 @@ use crate::error::DataError;
 use crate::sql::mentions::{self, FILE, Mention};
 use crate::sql::{self, TableShape, ViewText};
 use crate::stores::Stores;
-use crate::types::ColumnSpec;
+use crate::types::{self, ColumnSpec};
 
 /// All that reads some tables.
 pub(crate) struct Question<'q> {
@@ -95,6 +95,15 @@ pub(super) fn stands_alone(open: &OpenTable, table: &Table, in_paths: &[ColumnSp
 /// The files of these numbers.
 pub(super) fn only<T>(files: Vec<T>, passed: &BTreeSet<u64>) -> Vec<T> {
     files.into_iter().zip(0_u64..).filter(|(_, at)| passed.contains(at)).map(|(file, _)| file).collect()
+}
+
+/// Returns whether a cast keeps values in order. The casts that comparisons insert do.
+fn preserves_order(from: &DataType, to: &DataType) -> bool {
+    let is_utc_time = |data_type: &DataType| match data_type {
+        DataType::Timestamp(_, zone) => zone.as_deref().is_none_or(|zone| zone == types::UTC),
+        other => *other == DataType::Date32,
+    };
+    (from.is_numeric() && to.is_numeric()) || (is_utc_time(from) && is_utc_time(to))
 }
 
 /// The conditions under which a question reads a table.
@@ -192,11 +201,17 @@ impl<'q> Sieve<'q> {
                 other => node = *other.inputs().first()?,
             }
         };
+        let columns = filter.input.schema();
         // Pruning applies a cast to the bounds, which is wrong for a cast that does not preserve the order.
-        if filter.predicate.exists(|expr| Ok(matches!(expr, Expr::Cast(_) | Expr::TryCast(_)))).ok()? {
+        let reorders = |expr: &Expr| match expr {
+            Expr::Cast(Cast { expr: input, .. }) | Expr::TryCast(TryCast { expr: input, .. }) => {
+                Ok(!preserves_order(&input.get_type(columns.as_ref())?, &expr.get_type(columns.as_ref())?))
+            }
+            _ => Ok(false),
+        };
+        if filter.predicate.exists(reorders).ok()? {
             return None;
         }
-        let columns = filter.input.schema();
         let predicate = session.create_physical_expr(filter.predicate.clone(), columns).ok()?;
         let pruning = PruningPredicateBuilder::new().with_file_schema(Arc::clone(columns.inner())).try_build(predicate).ok()?;
         let may_match = pruning.prune(statistics).ok()?;
