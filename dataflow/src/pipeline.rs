@@ -92,6 +92,8 @@ pub struct Fitting {
     pub(crate) classifier: Option<bool>,
     /// Whether these are many classes.
     pub(crate) multiclass: bool,
+    /// Whether the job has a learner, as opposed to feature steps only.
+    pub(crate) trains: bool,
     pub(crate) facts: VecDeque<Fact>,
     steps: Vec<PlannedStep>,
     pub(crate) target: Option<TargetSpec>,
@@ -115,6 +117,7 @@ impl Fitting {
             classifier,
             multiclass: job.train.as_ref().is_some_and(target::is_multiclass)
                 || plan.transform_target == Some(TargetType::Multiclass),
+            trains: job.train.is_some(),
             facts: VecDeque::new(),
             steps: plan.steps,
             target: None,

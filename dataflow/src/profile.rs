@@ -14,7 +14,7 @@ use sheaf_learn::statistics::profile::Draw;
 use crate::features::{Type, plan, roles};
 use crate::pipeline::FitRequest;
 use crate::split::SplitRule;
-use crate::view::{Output, Source, View};
+use crate::view::{Output, Source, Test, View};
 
 /// The profile of prepared columns; `rows` of the dataset. Without training `moments` of numeric columns are all.
 pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
@@ -36,7 +36,12 @@ pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
         }
     };
     let outputs = frame.cols.iter().filter_map(|column| Some(Output { name: column.name.clone(), source: source(column)? }));
-    let view = View { outputs: outputs.collect(), split: SplitRule::of(job), ..View::of(frame.inputs()) };
+    let mut outputs: Vec<Output> = outputs.collect();
+    // The rows of each segment are counted from a column, so a transform job without numeric columns gets a constant one.
+    if outputs.is_empty() && !trains {
+        outputs.push(Output { name: String::new(), source: Source::Flag { test: Test::Row, filter: None } });
+    }
+    let view = View { outputs, split: SplitRule::of(job), ..View::of(frame.inputs()) };
     let (program, params) = match trains {
         true => ("profile", json!({"draw": draw(job, rows)})),
         false => ("moments", json!({})),

@@ -92,6 +92,12 @@ pub(crate) fn judge(fitting: &mut Fitting, fact: Fact, result: Value) -> Result<
             let column = fitting.roles.target.clone().unwrap_or_default();
             let ty = fitting.type_of(&column).unwrap_or(Type::Text);
             let seen = facts::column("columns.target", &seen, &column)?;
+            if !fitting.trains && !fitting.multiclass && seen.values.len() > 2 {
+                let classes = seen.values.len();
+                return Err(FitError::Data(format!(
+                    "target `{column}` has {classes} classes, but the feature steps need two; make it binary in `prepare`"
+                )));
+            }
             target::classes(ty, seen, fitting.roles.positive.as_ref(), fitting.multiclass).map(Some)
         }
         Fact::Numbers => {
