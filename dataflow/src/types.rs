@@ -122,6 +122,10 @@ pub(crate) fn numbered(given: &[String]) -> Vec<String> {
     names
 }
 
+/// The number of columns from which on a table counts as wide: plans then avoid projections that change nothing, because
+/// DataFusion plans a projection in time quadratic in its width.
+pub(crate) const WIDE_COLUMNS: usize = 256;
+
 /// Returns the position of each column by its name, for callers that look up many. `Schema::index_of` searches linearly.
 pub(crate) fn index_by_name(schema: &Schema) -> HashMap<&str, usize> {
     // Reversed, so that the first of several columns with one name wins.

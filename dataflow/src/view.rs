@@ -218,12 +218,9 @@ impl View {
 
     /// The schema of the shards that the view makes.
     pub fn schema(&self) -> Schema {
-        let (mut traced, _) = self.traced();
+        let traced: BTreeMap<String, Feature> = self.traced().0.into_iter().map(|f| (f.name.clone(), f)).collect();
         let feature = |output: &Output| match &output.source {
-            Source::Feature => match traced.iter().position(|f| f.name == output.name) {
-                Some(at) => traced.swap_remove(at),
-                None => number(&output.name),
-            },
+            Source::Feature => traced.get(&output.name).cloned().unwrap_or_else(|| number(&output.name)),
             Source::Text(_) | Source::Glimpse(_) | Source::Beside(Beside::Text(_)) => {
                 Feature { name: output.name.clone(), kind: FeatureKind::Slots { names: Vec::new() } }
             }

@@ -81,6 +81,11 @@ impl General {
     fn prepared(&self, plan: LogicalPlan, schema: &SchemaRef) -> Result<LogicalPlan, DataError> {
         let failed = |e| DataError::Job(JobError::at(&self.path, sql::message(&e)));
         let given = Arc::clone(plan.schema());
+        // A projection that converts nothing is left out where it would be slow to plan.
+        let has_prepared_types = given.fields().iter().zip(schema.fields()).all(|(own, to)| own.data_type() == to.data_type());
+        if has_prepared_types && given.fields().len() >= crate::types::WIDE_COLUMNS {
+            return Ok(plan);
+        }
         let columns = given.columns().into_iter().zip(schema.fields()).map(|(column, field)| {
             let name = column.name.clone();
             Ok(datafusion::logical_expr::ExprSchemable::cast_to(col(column), field.data_type(), &given)?.alias(name))

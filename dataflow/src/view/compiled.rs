@@ -67,8 +67,10 @@ struct Condition {
 impl CompiledView {
     pub(super) fn new(view: &View, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledView, FitError> {
         let (ops, inputs) = view.lowered();
-        let start = |name: &String| match view.columns.iter().find(|(n, _)| n == name) {
-            Some((_, ty)) => reading(&prepared, name, Some(*ty)),
+        let types: BTreeMap<&String, Type> = view.columns.iter().map(|(name, ty)| (name, *ty)).collect();
+        let positions = crate::types::index_by_name(&prepared);
+        let start = |name: &String| match types.get(name) {
+            Some(ty) => check_reading(&prepared, positions.get(name.as_str()).copied(), name, Some(*ty)),
             None => Err(FitError::Data(format!("the pipeline reads `{name}` but does not list it; it was changed or damaged"))),
         };
         let starts = inputs.iter().map(start).collect::<Result<_, _>>()?;
@@ -327,7 +329,12 @@ impl Reading {
 
 /// Finds a column; `ty` is the type it must be readable as, or its own.
 pub(crate) fn reading(prepared: &SchemaRef, name: &str, ty: Option<Type>) -> Result<Reading, FitError> {
-    let Some((at, field)) = prepared.column_with_name(name) else {
+    check_reading(prepared, prepared.column_with_name(name).map(|(at, _)| at), name, ty)
+}
+
+/// Does the same as [`reading`] for a caller that has already looked up the position of the column.
+fn check_reading(prepared: &SchemaRef, position: Option<usize>, name: &str, ty: Option<Type>) -> Result<Reading, FitError> {
+    let Some((at, field)) = position.map(|at| (at, prepared.field(at))) else {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
         let hint = meant(name, names, "the rows have");
         return Err(FitError::Data(format!("column `{name}` not found; {hint}")));

@@ -2,6 +2,8 @@
 //! the same columns. A part has a name that says all that its values depend on, so that whoever keeps parts
 //! makes each of them once, whichever view asks first.
 
+use std::collections::{BTreeSet, HashMap};
+
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use sheaf_job::Param;
@@ -62,7 +64,10 @@ impl View {
         let all = run::lower(&self.steps, &self.columns, &self.traced().1);
         let trail = Trail::of(&self.steps);
         let outputs = self.outputs.iter().enumerate();
-        out.extend(outputs.map(|(at, output)| (Part::Column(at), self.made(&all, &trail, &output.name, &output.source))));
+        let positions: HashMap<&String, usize> = self.columns.iter().map(|(name, _)| name).zip(0..).collect();
+        out.extend(
+            outputs.map(|(at, output)| (Part::Column(at), self.made(&all, &trail, &positions, &output.name, &output.source))),
+        );
         let target = self.target_transform.map_or("target", TargetTransform::name);
         out.extend(self.target.as_ref().map(|t| (Part::Target, text(&(target, t)))));
         out.extend(self.weight.as_ref().map(|w| (Part::Weight, text(&("weight", w)))));
@@ -75,6 +80,7 @@ impl View {
     /// The view that makes these parts only, of the same rows in the same order. The frame always comes. A view has
     /// either features or other columns of its steps, so that leaving out some changes none of the rest.
     pub fn only(&self, parts: &[Part]) -> View {
+        let parts: BTreeSet<Part> = parts.iter().copied().collect();
         let wanted = |part| parts.contains(&part);
         let outputs = self.outputs.iter().enumerate().filter(|(at, _)| wanted(Part::Column(*at)));
         View {
@@ -103,7 +109,7 @@ impl View {
         if frame.len() > 1024 { format!("{:x}", Sha256::digest(frame)) } else { frame }
     }
 
-    fn made(&self, all: &Lowered, trail: &Trail<'_>, name: &str, source: &Source) -> String {
+    fn made(&self, all: &Lowered, trail: &Trail<'_>, positions: &HashMap<&String, usize>, name: &str, source: &Source) -> String {
         let (kind, column, test, filter) = match source {
             Source::Feature => (kind_of(trail, name), name, None, None),
             // It may hold a whole model.
@@ -123,7 +129,9 @@ impl View {
             None => Some(column.to_owned()),
         };
         let (ops, inputs) = all.only(reads);
-        let reads = self.columns.iter().filter(|(name, _)| inputs.contains(name)).map(|(name, ty)| (name.as_str(), *ty));
+        // In the order of the view's columns.
+        let inputs: BTreeSet<usize> = inputs.iter().filter_map(|name| positions.get(name).copied()).collect();
+        let reads = inputs.into_iter().map(|at| (self.columns[at].0.as_str(), self.columns[at].1));
         let held_out = self.held_out.filter(|_| run::tell_training_rows(&ops));
         text(&Made { kind, column, ops, reads: reads.collect(), test, filter, held_out })
     }
