@@ -16,8 +16,9 @@ use crate::session::MAX_SQL_DEPTH;
 const MOST: usize = 250;
 /// The deepest nesting of brackets, including the angle brackets of types. The parser's own limit for expressions is no higher.
 const MAX_BRACKET_DEPTH: usize = MAX_SQL_DEPTH;
-/// The most queries in one text. Set operations, pipe operators and joins stack them on top of each other.
-const MAX_QUERIES: usize = 1_000;
+/// The most queries in one text. Set operations, pipe operators, joins and WITH stack them on top of each other. Each takes two
+/// steps of a plan or more, so a text with more would exceed the limit on steps, which is checked only after planning.
+const MAX_QUERIES: usize = 2_000;
 /// The subscripts and field accesses in a row that do not count as operators, as in `schema.table.column[1]`.
 const FREE_ACCESSORS: usize = 3;
 
@@ -44,8 +45,10 @@ fn check_query_count(tokens: &[Token], path: &str) -> Result<(), JobError> {
     use Keyword as K;
     let count = |keywords: &[K]| tokens.iter().filter(|token| keywords.contains(&keyword_of(token))).count();
     let pipes = tokens.iter().filter(|token| **token == Token::VerticalBarRightAngleBracket).count();
-    // The operands of a set operation need not begin with SELECT.
-    let queries = count(&[K::SELECT, K::VALUES]).max(count(&[K::UNION, K::EXCEPT, K::INTERSECT, K::MINUS])) + pipes;
+    let from_first = tokens.windows(2).filter(|pair| pair[0] == Token::LParen && keyword_of(&pair[1]) == K::FROM).count();
+    // A query need not begin with SELECT, so the operators between queries are counted too.
+    let operators = count(&[K::UNION, K::EXCEPT, K::INTERSECT, K::MINUS]) + pipes;
+    let queries = operators.max(count(&[K::SELECT, K::VALUES]) + from_first).max(count(&[K::UNNEST]));
     if queries > MAX_QUERIES {
         let error = JobError::at(path, format!("too many queries in one SQL text ({queries}, at most {MAX_QUERIES})"));
         return Err(error.hint("write constant rows as one VALUES list, or put them into a file"));
@@ -164,6 +167,8 @@ fn may_be_operator(keyword: Keyword) -> bool {
         keyword,
         K::APPLY
             | K::ARRAY
+            | K::DESC
+            | K::DESCRIBE
             | K::EXPLAIN
             | K::MATCH
             | K::MEMBER

@@ -3,7 +3,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use sheaf_tests::fuzz::{InputGenerator, TARGETS, list_repository_files, run_with_server_stack};
+use sheaf_tests::fuzz::{InputGenerator, TARGETS, list_repository_files, run_with_fixed_stack};
 
 /// Mutated inputs for each target.
 const INPUTS: usize = 150;
@@ -13,7 +13,7 @@ const MAX_INPUT_BYTES: usize = 20_000;
 #[test]
 fn mutated_inputs_are_accepted_or_rejected_without_a_panic() {
     for target in TARGETS {
-        run_with_server_stack(|| {
+        run_with_fixed_stack(|| {
             let (mut parse, mut generator) = ((target.open)(), InputGenerator::new(&target, 1));
             let (mut parsed, mut accepted) = (0, 0);
             while parsed < INPUTS {
@@ -33,11 +33,45 @@ fn mutated_inputs_are_accepted_or_rejected_without_a_panic() {
     }
 }
 
+/// Each of these shapes nests once per repetition, in the parser or in the plan.
+#[test]
+fn deeply_nested_sql_is_rejected_before_it_is_parsed() {
+    const REPETITIONS: usize = 10_000;
+    // The start, the part that is repeated, and the end.
+    const SHAPES: [(&str, &str, &str); 16] = [
+        ("SELECT v", "[1]", " FROM t"),
+        ("SELECT (v)", ".a", " FROM t"),
+        ("SELECT f(x)", ".f(x, 1)", " FROM t"),
+        ("SELECT CAST(v AS INT", "[]", ") FROM t"),
+        ("SELECT CAST(v AS ", "STRUCT<a INT, b ", "INT"),
+        ("SELECT CAST(v AS ", "MAP(INT, ", "INT"),
+        ("SELECT ", "INTERVAL ", "'1'"),
+        ("SELECT x", " NOTNULL", " FROM t"),
+        ("SELECT x", " MEMBER OF (v)", " FROM t"),
+        ("", "EXPLAIN ANALYZE ", "SELECT 1"),
+        ("", "DESCRIBE ", "SELECT 1"),
+        ("SELECT 1, 2", " UNION SELECT 1, 2", ""),
+        ("FROM t", " |> EXTEND 1, 2", ""),
+        ("SELECT 1 FROM t", ", UNNEST(v)", ""),
+        ("SELECT 1 FROM t", " PIVOT (sum(x) FOR g IN ('a'))", ""),
+        ("WITH a AS (FROM t)", ", a AS (FROM a)", " FROM a"),
+    ];
+    let sql = TARGETS.into_iter().find(|target| target.name == "sql").unwrap();
+    run_with_fixed_stack(|| {
+        let mut parse = (sql.open)();
+        for (start, part, end) in SHAPES {
+            let message = parse(format!("{start}{}{end}", part.repeat(REPETITIONS)).as_bytes()).unwrap_err();
+            let limits = ["too many operators", "too many queries", "levels of parentheses and brackets"];
+            assert!(limits.iter().any(|limit| message.contains(limit)), "{part}: {message:.200}");
+        }
+    });
+}
+
 #[test]
 fn saved_failures_stay_fixed() {
     let mut replayed = 0;
     for target in TARGETS {
-        run_with_server_stack(|| {
+        run_with_fixed_stack(|| {
             let mut parse = (target.open)();
             for path in list_repository_files(&format!("tests/fuzz/{}", target.name)) {
                 let input = std::fs::read(&path).unwrap();

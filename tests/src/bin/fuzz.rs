@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use sheaf_tests::fuzz::{TARGETS, Target, run_with_server_stack, supervisor};
+use sheaf_tests::fuzz::{TARGETS, Target, run_with_fixed_stack, supervisor};
 
 const USAGE: &str = "usage: fuzz [--target NAME] [--seconds N] [--seed N] [--save FOLDER] [--replay FILE]
 
@@ -40,7 +40,7 @@ fn run(options: &FuzzOptions) -> Result<u64, String> {
     for target in &options.targets {
         if let Some(path) = &options.replay {
             let input = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-            match run_with_server_stack(|| (target.open)()(&input)) {
+            match run_with_fixed_stack(|| (target.open)()(&input)) {
                 Ok(()) => println!("{}: accepted", target.name),
                 Err(message) => println!("{}: rejected: {message:.500}", target.name),
             }

@@ -96,7 +96,9 @@ fn open() -> InputParser {
 
 async fn start_server(scratch: &ScratchStore) -> SocketAddr {
     let registry = Registry::new(scratch.stores.clone(), scratch.root.display().to_string());
-    let imported = foreign::import(&model_import::read_fixture("xgb-town.json"), "m", &Said::default()).unwrap();
+    let towns = ["Bath", "São Paulo", "Ube", "York", "Ålesund"].map(str::to_owned).to_vec();
+    let options = Said { categories: [("town".to_owned(), towns)].into(), ..Said::default() };
+    let imported = foreign::import(&model_import::read_fixture("xgb-town.json"), "m", &options).unwrap();
     let document = registry.documents().put(&imported.artifact).await.unwrap();
     let origin = serde_json::from_value(json!({"library": imported.library, "file": "m.json", "sha256": document})).unwrap();
     let record = imported.record(origin, document, "2026-01-01T00:00:00Z".to_owned()).unwrap();

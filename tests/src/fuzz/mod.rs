@@ -28,8 +28,8 @@ use crate::simulation::rng::Rng;
 pub const TARGETS: [Target; 7] =
     [delimited::TARGET, json::TARGET, libsvm::TARGET, job_file::TARGET, sql::TARGET, model_import::TARGET, http_body::TARGET];
 
-/// The stack size of Tokio's threads, on which the coordinator and the model server parse their input.
-const STACK_BYTES: usize = 2 << 20;
+/// The stack size for parsing. It is well below that of the coordinator's threads, so that deep recursion shows up here first.
+const STACK_BYTES: usize = 16 << 20;
 /// The most inputs in the corpus.
 const MAX_CORPUS: usize = 2000;
 /// The largest input that joins the corpus. Larger ones would slow down every input that is derived from them.
@@ -94,8 +94,8 @@ fn classify(message: &str) -> String {
     words.filter(|word| word.bytes().all(|byte| byte.is_ascii_lowercase())).take(8).collect()
 }
 
-/// Runs a function on a thread with the stack size of a server thread, and passes on its panic.
-pub fn run_with_server_stack<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+/// Runs a function on a thread with a stack of a fixed size, and passes on its panic.
+pub fn run_with_fixed_stack<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).unwrap();
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -9,8 +9,9 @@ pub(super) const TARGET: Target = Target { name: "model_import", seeds: load_see
 /// The folder of the models that the importers' own tests use.
 const FIXTURES: &str = "records/tests/foreign";
 
-const SEED_FILES: [&str; 12] = [
+const SEED_FILES: [&str; 13] = [
     "xgb-town.json",
+    "xgb-codes.json",
     "xgb-dart.json",
     "xgb-linear.json",
     "xgb-stopped.json",

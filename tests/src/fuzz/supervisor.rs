@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use sheaf_records::canonical::hash_bytes;
 
-use super::{InputGenerator, Target, run_with_server_stack};
+use super::{InputGenerator, Target, run_with_fixed_stack};
 use crate::cluster::usage::cpu_time;
 
 /// The CPU time after which one input counts as a failure. CPU time does not depend on the load of the machine.
@@ -60,6 +60,7 @@ pub fn supervise(target: &Target, first_seed: u64, duration: Duration, save: Opt
             ])
             .arg(folder.path())
             .env("TMPDIR", folder.path())
+            .env("RUST_BACKTRACE", "0")
             .output()
             .unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -105,7 +106,7 @@ pub fn run_child(target: &Target, seed: u64, duration: Duration, folder: &Path) 
         eprintln!("too slow: more than {MAX_CPU_PER_INPUT:?} of CPU time");
         std::process::exit(3);
     });
-    run_with_server_stack(|| {
+    run_with_fixed_stack(|| {
         let (start, mut parse, mut generator) = (Instant::now(), (target.open)(), InputGenerator::new(target, seed));
         let (mut state, mut executions, mut accepted) = (File::create(folder.join(STATE_FILE)).unwrap(), 0, 0);
         loop {

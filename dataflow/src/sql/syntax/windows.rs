@@ -72,9 +72,10 @@ impl VisitorMut for WriteOut {
 }
 
 fn find<'w>(windows: &'w Windows, name: &str) -> Result<&'w WindowSpec, Refused> {
-    let known: Vec<_> = windows.keys().map(String::as_str).collect();
-    let missing = || (format!("the window `{name}` is not defined"), format!("known windows: {}", known.join(", ")));
-    windows.get(name).ok_or_else(missing)
+    windows.get(name).ok_or_else(|| {
+        let known: Vec<_> = windows.keys().map(String::as_str).collect();
+        (format!("the window `{name}` is not defined"), format!("known windows: {}", known.join(", ")))
+    })
 }
 
 /// A window with what it takes over from the named one that it is built on.
