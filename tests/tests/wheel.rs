@@ -41,6 +41,9 @@ fn the_wheel_runs_the_demo_and_the_notebooks() {
     let (home, work) = (folder.path().join("env"), folder.path().join("work"));
     std::fs::create_dir(&work).unwrap();
     let wheel = wheel(root, &folder.path().join("wheels"));
+    // The distribution named `sheaf` on PyPI is another project, and models logged to MLflow require this one by name.
+    let file_name = wheel.file_name().unwrap().to_string_lossy().into_owned();
+    assert!(file_name.starts_with(concat!("sheaf_ml-", env!("CARGO_PKG_VERSION"), "-")), "{file_name}");
     run(Command::new("python3").args(["-m", "venv"]).arg(&home));
     let python = home.join("bin/python");
     // With what it depends on, and nothing else.
