@@ -45,7 +45,7 @@ fn the_newest_rows_test_and_folds_go_back_in_time() {
     assert_eq!(one["rows"]["test"], 200, "{one:#}");
     assert_eq!(one["rows"]["train"], 88 * 20);
     assert_eq!(one["folds"]["rows"], json!([200, 200, 200]));
-    assert_eq!(one["folds"]["from"], json!(["2026-02-27", "2026-03-09", "2026-03-19"]));
+    assert_eq!(one["folds"]["from"], json!(["2026-02-28", "2026-03-10", "2026-03-20"]));
     let three = run(&sheaf, split, &["--workers", "3", "--threads", "2"]);
     assert_eq!((&one["model"]["sha256"], &one["folds"]), (&three["model"]["sha256"], &three["folds"]));
 
@@ -115,11 +115,7 @@ write: {features: features/}
         &job.replace("target: kind", "target: x").replace("logistic", "linear").replace("task: multiclass, ", ""),
     );
     let failed = sheaf.run(&["run", "number.yaml", "--workers", "1"]);
-    assert!(
-        failed.stderr.contains("`x` is float64; a stratified split takes the same share of every class"),
-        "{}",
-        failed.stderr
-    );
+    assert!(failed.stderr.contains("`x` has the value 0.5, but a stratified split needs class labels"), "{}", failed.stderr);
 }
 
 #[test]
@@ -128,12 +124,12 @@ fn backtests_are_shown_by_date() {
     sheaf.write("job.yaml", &JOB.replace("SPLIT", "{by: time, test: 10d, gap: 2d, folds: 2}"));
     let shown = sheaf.run(&["run", "job.yaml", "--workers", "1", "--report", "report.html"]).succeeded().stdout;
     let page = std::fs::read_to_string(sheaf.folder().join("report.html")).unwrap();
-    for date in ["2026-03-09", "2026-03-19"] {
+    for date in ["2026-03-10", "2026-03-20"] {
         for text in [&shown, &page] {
             assert!(text.lines().any(|line| line.contains(date) && line.contains("200") && line.contains("0.")), "{text}");
         }
     }
-    assert!(page.contains("test begins at 2026-03-31; 2 folds"), "{page}");
+    assert!(page.contains("test begins at 2026-04-01; 2 folds"), "{page}");
 }
 
 #[test]
