@@ -27,6 +27,7 @@ pub async fn plan(args: PlanArgs) -> Result<Exit, Failure> {
     let sources = Sources { stores: &stores, registry: &registry, documents: &documents };
     let plan = plan_job(&sources, &job, now_ns).await.map_err(|fault| refused(&loaded, fault))?;
     let history = job.tables.iter().find(|table| !table.made.is_empty()).and_then(|table| table.sql.as_deref());
+    let history = history.map(sheaf_job::history::without_spec);
     match args.output {
         Format::Json => {
             let mut all = serde_json::to_value(&plan).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
