@@ -1,6 +1,7 @@
 //! Scoring: features and model over prepared rows, in a worker or in a local process, through this one
 //! function. A row's prediction has the same bits in every batch.
 
+mod column_names;
 mod counted;
 mod details;
 mod input;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
+pub use column_names::{IMPORT_STEP, match_imported_names};
 use datafusion::prelude::SessionContext;
 use details::Columns;
 pub use input::{pipeline_features, set_input, training_spelling};
@@ -67,8 +69,10 @@ impl Scorer {
     }
 
     /// The same, counting prepared rows of these columns. Slices by a column that is not among them are left out.
+    /// An imported model also finds its inputs among them by [`match_imported_names`].
     #[must_use]
-    pub fn watching(self, mut watch: Option<Arc<Watch>>, prepared: &Schema) -> Self {
+    pub fn watching(mut self, mut watch: Option<Arc<Watch>>, prepared: &Schema) -> Self {
+        match_imported_names(&mut self.pipeline, prepared);
         if let Some(watch) = &mut watch {
             Arc::make_mut(watch).slices.retain(|name| prepared.column_with_name(name).is_some());
         }

@@ -103,7 +103,10 @@ class StepExporter:
         """Records the type of an input from its categories, and returns those that are not missing values."""
         present = [plain_value(value) for value in categories if not _is_missing(value)]
         hints = self._declare_type(feature, present)
-        if hints and present:
+        if hints is None:
+            # A computed column holds numbers, even if scikit-learn has booleans there.
+            present = [int(value) if isinstance(value, bool) else value for value in present]
+        elif present:
             hints.example = present[0]
         # scikit-learn treats None and NaN as two categories, and Sheaf has one missing value.
         missing = [value for value in categories if _is_missing(value)]

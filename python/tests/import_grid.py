@@ -207,6 +207,12 @@ def list_preprocessors():
             OneHotEncoder(handle_unknown="ignore", drop="first", sparse_output=False),
         ),
     }
+    flagged = make_pipeline(SimpleImputer(strategy="constant", add_indicator=True), OrdinalEncoder())
+    yield (
+        "encoded indicator",
+        make_column_transformer((flagged, ["region"]), remainder="passthrough"),
+        ["region", "price"],
+    )
     for name, encoder in encoders.items():
         by_name = make_column_transformer((encoder, ["brand", "region", "shop"]), (StandardScaler(), ["price", "time"]))
         yield f"{name} encoder by name", by_name, ["price", "brand", "visits", "region", "time", "shop"]

@@ -1,10 +1,12 @@
 """`import_model` beside XGBoost, LightGBM and scikit-learn: a sample of the grid, the probe check, and the metadata."""
 
 import json
+import subprocess
 from pathlib import Path
 
 import lightgbm
 import numpy as np
+import pandas as pd
 import xgboost
 from import_grid import NUMBERS, ROWS, TARGETS, ImportCase, list_cases
 from sklearn.compose import make_column_transformer
@@ -103,6 +105,15 @@ class Metadata(ImportCase):
         rows = ROWS[["price", "visits", "city"]].set_axis(["net price", "site_visits", "home town"], axis=1)
         booster = lightgbm.LGBMRegressor(**SMALL_LIGHTGBM).fit(rows, NUMBER)
         self.assert_same_predictions(sheaf.import_model(booster, "m", rows=rows), booster, rows)
+        imported = sheaf.import_model(booster, "underscores")
+        self.assert_same_predictions(imported, booster, rows)
+        file, scored = Path(self.folder) / "rows.parquet", Path(self.folder) / "scored"
+        rows.assign(id=rows.index, label=NUMBER).to_parquet(file)
+        command = [sheaf.program(), "predict", imported.reference, "--input", file, "--keep", "id", "--to", scored]
+        subprocess.run(command, check=True, capture_output=True, timeout=300)
+        np.testing.assert_allclose(pd.read_parquet(scored).sort_values("id")["prediction"], booster.predict(rows))
+        metrics = sheaf.compare([imported], file, target="label").metrics[imported.reference]
+        self.assertAlmostEqual(metrics["mae"], np.abs(booster.predict(rows) - NUMBER).mean())
         rows = ROWS[["price", "gauge"]].set_axis(['price, "net"', "Gauge.1"], axis=1)
         booster = xgboost.XGBRegressor(n_estimators=3, missing=-999, n_jobs=1).fit(rows, NUMBER)
         self.assert_same_predictions(sheaf.import_model(booster, "m"), booster, rows, 1e-6)

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::Reader;
+use sheaf_dataflow::score::match_imported_names;
 use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
@@ -165,7 +166,8 @@ async fn score(
 ) -> Result<Scored, Failure> {
     let schema = rows.dataset.schema();
     let has = |name: &str| schema.column_with_name(name).is_some();
-    let pipeline = &side.artifact.pipeline;
+    let mut pipeline = side.artifact.pipeline.clone();
+    match_imported_names(&mut pipeline, &schema);
     let column = args
         .target
         .clone()
@@ -179,7 +181,7 @@ async fn score(
         target: column.filter(|column| has(column)).and_then(|column| target(side, leader, &column)),
         weight: role(&rows.job.columns.weight),
         query: role(&rows.job.columns.query),
-        ..View::scoring(pipeline)
+        ..View::scoring(&pipeline)
     };
     let together = view.query.clone().or(role(&rows.job.columns.group));
     let is_plain = together.is_none() && view.weight.is_none();

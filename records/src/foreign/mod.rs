@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sheaf_dataflow::pipeline::Pipeline;
+use sheaf_dataflow::score::IMPORT_STEP;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
 use sheaf_dataflow::view::View;
 use sheaf_job::features::{FittedStep, Type};
@@ -274,7 +275,7 @@ pub fn import(bytes: &[u8], name: &str, said: &Said) -> Result<Imported, ImportE
     let feature = |name| Feature { name, kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let classes = target.as_ref().map(TargetSpec::classes).unwrap_or_default();
     let mut pipeline = Pipeline {
-        steps: vec![FittedStep { id: "import".to_owned(), place: "import".to_owned(), ops }],
+        steps: vec![FittedStep { id: IMPORT_STEP.to_owned(), place: IMPORT_STEP.to_owned(), ops }],
         schema: Schema { features: names.into_iter().map(feature).collect(), classes },
         target,
         inputs: inputs.into_iter().map(|(name, ty)| (name, ty.name())).collect(),

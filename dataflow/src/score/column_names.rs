@@ -1,0 +1,38 @@
+//! Finds the input columns of an imported model whose library changed their names.
+//!
+//! LightGBM stores the column `mean radius` as `mean_radius`, and nothing in the model tells the two apart.
+
+use std::collections::{HashMap, HashSet};
+
+use arrow::datatypes::Schema;
+
+use crate::features::Op;
+use crate::pipeline::Pipeline;
+
+/// The id of the one feature step of an imported model.
+pub const IMPORT_STEP: &str = "import";
+
+/// Makes an imported pipeline read the columns of `rows` that have spaces where its inputs have underscores. An input that
+/// the rows have, or that several of their columns could stand for, is left as it is.
+pub fn match_imported_names(pipeline: &mut Pipeline, rows: &Schema) {
+    let [step] = pipeline.steps.as_mut_slice() else { return };
+    if step.id != IMPORT_STEP || step.place != IMPORT_STEP {
+        return;
+    }
+    let mut by_stored_name: HashMap<String, Vec<&String>> = HashMap::new();
+    for field in rows.fields() {
+        by_stored_name.entry(field.name().replace(' ', "_")).or_default().push(field.name());
+    }
+    let inputs: HashSet<String> = pipeline.inputs.iter().map(|(name, _)| name.clone()).collect();
+    let mut renames = Vec::new();
+    for (input, _) in &mut pipeline.inputs {
+        if let Some([column]) = by_stored_name.get(input.as_str()).map(Vec::as_slice)
+            && !inputs.contains(*column)
+        {
+            renames.push(((*column).clone(), std::mem::replace(input, (*column).clone())));
+        }
+    }
+    if !renames.is_empty() {
+        step.ops.insert(0, Op::Rename(renames));
+    }
+}
