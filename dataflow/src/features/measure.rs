@@ -186,7 +186,8 @@ impl<'a> Wave<'a> {
             self.asked.len() - 1
         });
         let columns = &mut self.asked[at].1;
-        let new: Vec<&String> = learn.columns.iter().filter(|column| !columns.contains(column)).collect();
+        let known: BTreeSet<&String> = columns.iter().copied().collect();
+        let new: Vec<&String> = learn.columns.iter().filter(|column| !known.contains(column)).collect();
         columns.extend(new);
     }
 

@@ -46,6 +46,7 @@ use message::planning_error;
 pub(crate) use reached::reached;
 pub(crate) use rules::restore;
 use sheaf_job::{JobError, Param};
+use syntax::wide_table;
 pub(crate) use text::plan_expression;
 
 /// A table as SQL sees it.
@@ -198,7 +199,9 @@ async fn plan_as_written(
             namesakes::tell_apart(&mut statement, scope);
         }
         syntax::rewrite(&mut statement, scope, path)?;
-        match scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await {
+        let is_wide = wide_table::replace_wildcard(&mut statement, scope);
+        let plan = scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await;
+        match if is_wide { plan.and_then(wide_table::remove_projection) } else { plan } {
             Ok(plan) => break (plan, seen, used),
             Err(e) if !apart && namesakes::met(&e) => apart = true,
             Err(e) => return Err(planning_error(&e, scope, sql, path)),

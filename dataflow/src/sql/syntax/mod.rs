@@ -8,12 +8,14 @@
 //! | windows built on named ones | windows in full | `windows` |
 //! | SEMI JOIN, ANTI JOIN | LEFT SEMI JOIN, LEFT ANTI JOIN | `joins` |
 //! | `FROM t` | `SELECT * FROM t` | |
+//! | `SELECT *` of a wide table | the table, without a projection | `wide_table` |
 
 mod columns;
 mod joins;
 mod merged;
 mod star;
 mod using;
+pub(super) mod wide_table;
 mod windows;
 
 use std::collections::BTreeSet;
