@@ -178,7 +178,12 @@ class Estimator(Parameterized):
             _write_blocks(blocks, file)
             job = Job({"name": self.algorithm}, tables={"rows": file}, **sections)
             job._caller = f"{type(self).__name__}(...)"
-            return job.run(quiet=True).wait(quiet=True)
+            run = job.run(quiet=True)
+            if run._result is None:
+                # Ctrl-C has detached from the job, but the caller of `fit` has no way to attach again.
+                run.cancel()
+                raise KeyboardInterrupt
+            return run
         except InvalidJob as error:
             raise InvalidFit(str(error).replace(str(file), "X")) from None
         finally:

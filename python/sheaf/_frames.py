@@ -31,6 +31,11 @@ def to_table(frame: Any, what: str = "the frame", *, index: bool | Callable[[str
     else:
         table = _of_array(frame, what)
     _told_apart(table.column_names, what)
+    # polars stores its categories as string views, which pyarrow cannot decode.
+    for at, field in enumerate(table.schema):
+        if pa.types.is_dictionary(field.type) and pa.types.is_string_view(field.type.value_type):
+            kind = pa.dictionary(field.type.index_type, pa.large_string(), field.type.ordered)
+            table = table.set_column(at, field.name, table.column(at).cast(kind))
     return table
 
 

@@ -25,6 +25,9 @@ SPARSE_COLUMN = "x"
 _NARROW = 64
 """A sparse matrix of up to this many columns is passed as ordinary columns, which keep 64-bit precision."""
 
+_WIDEST = 20_000
+"""The largest number of columns that a table may have."""
+
 _BLOCK_CELLS = 1 << 22
 """The number of values that are converted at a time when a sparse matrix is read or written."""
 
@@ -124,6 +127,11 @@ class FeatureLayout:
         if matrix.is_sparse:
             names = [f"x{at}" for at in range(matrix.shape[1])]
             is_sparse = takes_sparse and not has_steps and len(names) > _NARROW
+            if not is_sparse and len(names) > _WIDEST:
+                raise ValueError(
+                    f"X has {len(names)} sparse columns, but only linear models without `features` take more than "
+                    f"{_WIDEST}; use one of those, or reduce the columns first, for example with TruncatedSVD"
+                )
             floats = frozenset(() if has_steps or matrix.data.dtype.kind == "f" else names)
             return cls(names, False, {}, floats, is_sparse, requires_finite)
         categories = {

@@ -127,8 +127,10 @@ class Model:
     def _table(self) -> str | None:
         """Returns the table that a single frame stands for, or `None` if the model reads its rows as they are."""
         job = self.record.get("job") or {}
-        # Without `prepare`, a job reads its last table, which may be a view such as `history`.
-        reads_view = len(self._file_tables) == 1 and job["tables"][-1].get("sql")
+        # Without `prepare`, a job reads its last table, which may be a view such as `history`. The view `split`
+        # only assigns training rows to their parts.
+        last = job["tables"][-1] if len(self._file_tables) == 1 else {}
+        reads_view = last.get("sql") and last["name"] != "split"
         if not (job.get("prepare") or reads_view):
             return None
         return self._only_table("predict({tables}), or predict(rows, prepared=True)")

@@ -15,6 +15,7 @@ from pathlib import Path
 import lightgbm
 import numpy as np
 import pandas as pd
+import polars
 from scipy import sparse
 from sklearn import cluster, linear_model, tree
 from sklearn.base import clone
@@ -155,6 +156,8 @@ class Inputs(Case):
         theirs.fit(rows.astype(np.float64), target)
         np.testing.assert_allclose(probabilities, theirs.predict_proba(rows), atol=1e-5)
         np.testing.assert_allclose(ours.coef_, theirs.coef_[0], atol=1e-5)
+        with self.assertRaisesRegex(ValueError, "50000 sparse columns, but only linear models"):
+            estimators.RandomForestClassifier().fit(rows, target)
 
     def test_sparse_and_dense_rows_give_the_same_model(self) -> None:
         random = np.random.default_rng(6)
@@ -178,6 +181,8 @@ class Inputs(Case):
             np.testing.assert_allclose(boosted.predict(frame), expected, atol=0.05)
             np.testing.assert_allclose(boosted.predict(frame.to_numpy(float)), expected, atol=0.05)
         np.testing.assert_allclose(estimators.LinearRegression().fit(frame, target).predict(frame), target, atol=1e-6)
+        named = polars.DataFrame({"shop": polars.Series(codes.astype(str), dtype=polars.Categorical)})
+        np.testing.assert_allclose(estimators.LinearRegression().fit(named, target).predict(named), target, atol=1e-6)
 
     def test_a_model_of_integers_scores_fractions(self) -> None:
         fitted = estimators.LinearRegression().fit([[1], [2], [4]], [3, 5, 9])
