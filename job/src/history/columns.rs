@@ -129,7 +129,8 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
             }
         }
         let mut lookbacks = source.features.iter().filter_map(EventFeature::lookback);
-        let partial = lookbacks.find(|one| one.length.as_ref().is_some_and(|(_, seconds)| seconds % DAY_SECONDS as u64 != 0));
+        let partial =
+            lookbacks.find(|one| one.length.as_ref().is_some_and(|(_, seconds)| !seconds.is_multiple_of(DAY_SECONDS as u64)));
         if let Some(partial) = partial.filter(|_| events.has_dates()) {
             warnings.push(format!(
                 "{NAME}.{name}: column `{}` holds dates, so events count in whole days only, and `{}` is not a whole number \
