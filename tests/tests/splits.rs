@@ -110,6 +110,7 @@ write: {features: features/}
     let three = sheaf.run_job("job.yaml", "three", &["--workers", "3", "--threads", "2"]).json();
     assert_eq!((&one["model"]["sha256"], &one["folds"]), (&three["model"]["sha256"], &three["folds"]));
 
+    let job = format!("{job}features: [{{one_hot: kind}}]\n");
     sheaf.write(
         "number.yaml",
         &job.replace("target: kind", "target: x").replace("logistic", "linear").replace("task: multiclass, ", ""),
