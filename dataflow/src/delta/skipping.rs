@@ -19,8 +19,8 @@ use crate::types::{self, ColumnSpec};
 /// The most decimal digits that survive a writer that stores decimal bounds as doubles, as deltalake does.
 const MAX_EXACT_DIGITS: u8 = 15;
 
-/// Spark truncates timestamp bounds to milliseconds.
-const TIMESTAMP_TOLERANCE_MICROS: i64 = 1_000;
+/// Spark and deltalake truncate timestamp bounds to milliseconds.
+const TIMESTAMP_TOLERANCE_MICROS: i64 = 999;
 
 /// The statistics of all files of a table.
 pub(crate) struct LogStatistics<'l> {
@@ -84,9 +84,14 @@ impl<'l> LogStatistics<'l> {
         let texts: StringArray = self.log.files.iter().zip(&self.files).map(text).collect();
         let bounds = cast(&texts, &data_type).ok()?;
         let DataType::Timestamp(TimeUnit::Microsecond, zone) = data_type else { return Some(bounds) };
-        let tolerance = if side == BoundSide::Min { -TIMESTAMP_TOLERANCE_MICROS } else { TIMESTAMP_TOLERANCE_MICROS };
+        let widen = |time: i64| match side {
+            BoundSide::Max => time.saturating_add(TIMESTAMP_TOLERANCE_MICROS),
+            // Truncation toward zero raises a time before 1970.
+            BoundSide::Min if time <= 0 => time.saturating_sub(TIMESTAMP_TOLERANCE_MICROS),
+            BoundSide::Min => time,
+        };
         let times = bounds.as_primitive::<TimestampMicrosecondType>();
-        Some(Arc::new(times.unary::<_, TimestampMicrosecondType>(|time| time.saturating_add(tolerance)).with_timezone_opt(zone)))
+        Some(Arc::new(times.unary::<_, TimestampMicrosecondType>(widen).with_timezone_opt(zone)))
     }
 }
 
