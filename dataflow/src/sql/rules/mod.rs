@@ -55,7 +55,7 @@ mod wanted;
 mod windows;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNodeRewriter};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRewriter};
 use datafusion::common::{DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -118,9 +118,15 @@ fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     }
     let schema = merge_schema(&node.inputs());
     let names = NamePreserver::new(&node);
-    node.map_expressions(|expr| {
+    let keeping_name = |expr: Expr| -> Result<Transformed<Expr>> {
         let saved = names.save(&expr);
         Ok(as_meant(expr, &schema)?.update_data(|expr| saved.restore(expr)))
+    };
+    node.map_expressions(|expr| match &expr {
+        // Each key of a grouping set is a column of its own, and the arguments of `grouping` must equal the keys.
+        Expr::GroupingSet(_) => expr.map_children(keeping_name),
+        Expr::AggregateFunction(call) if call.func.name() == "grouping" => expr.map_children(keeping_name),
+        _ => keeping_name(expr),
     })
 }
 
