@@ -12,7 +12,8 @@ const USAGE: &str = "usage: queries [--seed N] [--first N] [--count N] [--worker
                [--spread] [--reduce N] [--tables FOLDER] [--save FOLDER] [--program PATH]
 
   --seed N         where all chance comes from (default 1)
-  --first N        the first statement (default 0); with --count 1 one that went wrong is asked again
+  --first N        the first statement (default 0); with --count 1 one that went wrong is asked again. Statements from
+                   1000000 on follow patterns: lateral joins, unnest, RANGE frames, structs, deep plans and others
   --count N        statements (default 300)
   --workers LIST   numbers of workers (default 1,2,3)
   --threads LIST   threads of each (default 1,2,8)

@@ -8,11 +8,13 @@ mod aggregates;
 mod expressions;
 mod joins;
 mod kinds;
+mod patterns;
 mod piece;
 mod rows;
 mod selects;
 mod sets;
 mod subqueries;
+mod subquery_patterns;
 mod tables;
 mod windows;
 
@@ -26,6 +28,9 @@ use crate::simulation::rng::Rng;
 
 /// Statements over the same tables.
 pub const GROUP: u64 = 50;
+
+/// Statements from this number on follow the patterns of `patterns.rs`; earlier ones combine clauses freely.
+pub const FIRST_PATTERN: u64 = 1_000_000;
 
 /// The seed of the tables that a statement reads.
 pub fn group(seed: u64, number: u64) -> u64 {
@@ -42,6 +47,9 @@ pub fn statement(seed: u64, number: u64) -> Piece {
     let tables = tables::of(group(seed, number));
     let rng = Rng::new(seed, &format!("statement {number}"));
     let mut maker = Maker { rng, tables, names: 0, lists: 0, queries: 3, common: Vec::new() };
+    if number >= FIRST_PATTERN {
+        return maker.pattern();
+    }
     // Chance of its own: the others stay what they were.
     if Rng::new(seed, &format!("star {number}")).chance(15) { maker.star() } else { maker.statement() }
 }

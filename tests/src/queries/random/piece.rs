@@ -67,7 +67,7 @@ impl Piece {
     ///
     /// # Panics
     /// If there are more or fewer places than pieces.
-    pub fn form(sort: Sort, template: &'static str, pieces: impl IntoIterator<Item = Piece>) -> Self {
+    pub fn form(sort: Sort, template: &str, pieces: impl IntoIterator<Item = Piece>) -> Self {
         let mut pieces = pieces.into_iter();
         let mut parts = Vec::new();
         for (at, text) in template.split("{}").enumerate() {
@@ -75,7 +75,7 @@ impl Piece {
                 parts.push(Part::One(pieces.next().unwrap_or_else(|| panic!("`{template}` has more places than pieces"))));
             }
             if !text.is_empty() {
-                parts.push(Part::Text(text.into()));
+                parts.push(Part::Text(text.to_owned().into()));
             }
         }
         assert!(pieces.next().is_none(), "`{template}` has fewer places than pieces");
