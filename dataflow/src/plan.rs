@@ -8,6 +8,7 @@ mod lone;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
+use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 
 use crate::checks;
@@ -15,7 +16,7 @@ use crate::dataset::{self, Dataset, FORMAT, Source, View};
 use crate::error::DataError;
 use crate::reading::{self, BY_FIRST_RULES};
 use crate::rowwise::Rowwise;
-use crate::sql::scoring::{self, JobQuery};
+use crate::sql::scoring::{self, Adaptation, JobQuery};
 use crate::sql::{self, Query, QueryShape, TableShape, ViewText};
 use crate::stores::Stores;
 use crate::table::{self, OpenTable, Question};
@@ -133,7 +134,11 @@ struct Read {
 
 impl Read {
     async fn open(job: &Job, stores: &Stores, now_ns: i64) -> Result<Self, DataError> {
-        let query = JobQuery::new(job)?;
+        Self::open_for(job, JobQuery::new(job)?, stores, now_ns).await
+    }
+
+    /// Opens the files that `query` may need.
+    async fn open_for(job: &Job, query: JobQuery, stores: &Stores, now_ns: i64) -> Result<Self, DataError> {
         for (i, table) in job.tables.iter().enumerate() {
             if !table.again && job.tables[..i].iter().any(|t| t.name == table.name) {
                 return Err(JobError::at(format!("tables.{}", table.name), "the table name stands twice").into());
@@ -145,19 +150,31 @@ impl Read {
         libsvm::add_absent_features(job, &mut open);
         Ok(Self { query, open })
     }
+
+    /// Sets the query to the job's own, adapted to the open tables if the job scores rows.
+    async fn adapt(&mut self, job: &Job, session: &SessionContext, now_ns: i64) -> Result<Adaptation, JobError> {
+        let shapes: Vec<_> = self.open.iter().map(|(name, table)| shape(name, table)).collect();
+        let formats: Vec<Format> = self.open.iter().map(|(_, table)| table.format).collect();
+        self.query = JobQuery::new(job)?;
+        Ok(scoring::adapt(session, job, (&shapes, &formats), &mut self.query, now_ns).await)
+    }
 }
 
 /// `shuffled`: the query engine writes the rows, in the order of what they hold.
 async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> Result<Planned, DataError> {
-    let Read { query: mut adapted, mut open } = Read::open(job, stores, now_ns).await?;
-    let shapes: Vec<_> = open.iter().map(|(name, table)| shape(name, table)).collect();
     let session = stores.session(now_ns);
-    let json_tables: Vec<&str> =
-        open.iter().filter(|(_, table)| table.format == Format::Json).map(|(name, _)| name.as_str()).collect();
-    let input_warnings = scoring::adapt(&session, job, (&shapes, &json_tables), &mut adapted, now_ns).await;
-    let JobQuery { path, text, views: texts } = adapted;
+    let mut input = Read::open(job, stores, now_ns).await?;
+    let mut adaptation = input.adapt(job, &session, now_ns).await?;
+    // Filters that scoring drops may have pruned partitions or Delta files whose rows are wanted after all.
+    let may_be_pruned = input.open.iter().any(|(_, table)| table.format == Format::Delta || !table.partitions.is_empty());
+    if let Some(unfiltered) = adaptation.unfiltered.take().filter(|_| may_be_pruned) {
+        input = Read::open_for(job, unfiltered, stores, now_ns).await?;
+        adaptation = input.adapt(job, &session, now_ns).await?;
+    }
+    let Read { query: JobQuery { path, text, views: texts }, mut open } = input;
+    let shapes: Vec<_> = open.iter().map(|(name, table)| shape(name, table)).collect();
     let mut query = sql::plan(&session, &shapes, &texts, &text, &job.params, now_ns, &path).await?.unordered(&path);
-    query.warnings.extend(input_warnings);
+    query.warnings.extend(adaptation.warnings);
     if query.tables.is_empty() {
         return Err(JobError::at(path, "the query reads no table of the job").hint("SELECT … FROM one of `tables`").into());
     }
@@ -210,12 +227,7 @@ fn shape(name: &str, table: &OpenTable) -> TableShape {
     TableShape { name: name.to_owned(), schema: table::planning_schema(&table.columns), provider: None }
 }
 
-fn compile(
-    session: &datafusion::prelude::SessionContext,
-    query: &Query,
-    table: &OpenTable,
-    path: &str,
-) -> Result<Rowwise, DataError> {
+fn compile(session: &SessionContext, query: &Query, table: &OpenTable, path: &str) -> Result<Rowwise, DataError> {
     // Opaque columns have the type null while planning; a query that gives one as it is says so first.
     let opaque = |name: &str| table.columns.iter().position(|c| c.name == name && types::parse(&c.kind).is_none());
     let fields = query.plan.schema().fields();
@@ -282,13 +294,7 @@ fn shard_rows(job: &Job, schema: &SchemaRef) -> Result<u32, JobError> {
     }
 }
 
-fn explain(
-    dataset: &Dataset,
-    session: &datafusion::prelude::SessionContext,
-    query: &Query,
-    compiled: &Rowwise,
-    needs: Needs,
-) -> String {
+fn explain(dataset: &Dataset, session: &SessionContext, query: &Query, compiled: &Rowwise, needs: Needs) -> String {
     let bytes: u64 = dataset.files.iter().map(|f| f.size).sum();
     let (files, units) = (dataset.files.len(), dataset.units.len());
     let how = match needs {

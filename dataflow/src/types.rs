@@ -44,7 +44,7 @@ pub fn timestamp_utc() -> DataType {
 }
 
 /// Type under which SQL sees a column of a file; `None` for types that are not supported.
-pub fn source_type(data_type: &DataType) -> Option<DataType> {
+pub(crate) fn source_type(data_type: &DataType) -> Option<DataType> {
     use DataType as T;
     Some(match data_type {
         // The decoder has no dictionaries of these.

@@ -12,13 +12,15 @@ use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, Int64Arra
 use arrow::datatypes::{DataType, Float64Type};
 use arrow::record_batch::RecordBatch;
 use serde_json::{Value, json};
-use sheaf_dataflow::score::{Passing, Scorer};
+use sheaf_dataflow::convert::default_spelling;
+use sheaf_dataflow::score::{Passing, Scorer, pipeline_features, set_input};
 use sheaf_dataflow::view::View;
-use sheaf_job::{Details, Job};
+use sheaf_job::{Details, Job, LabelUse};
 use sheaf_learn::decision::{calibration::Calibration, decided};
 use sheaf_learn::model::{KINDS, Model};
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::Segment;
+use sheaf_learn::target_transform::TargetTransform;
 
 const ROWS: usize = 10_000;
 
@@ -142,6 +144,12 @@ fn of_kind(kind: &str, batch: &RecordBatch) -> Scorer {
         "Decided" => {
             let bare = of_kind("Trees", batch);
             return Scorer { model: decided(&bare.model, Some(Calibration::Platt { slope: 0.8, intercept: 0.1 }), 0.3), ..bare };
+        }
+        "Transformed" => {
+            let learner = json!({"algorithm": "linear_regression"});
+            let features = json!([{"keep": {"columns": ["age"]}}]);
+            let bare = train(&job(json!({"columns": {"target": "weight"}, "features": features, "train": learner})), batch);
+            return Scorer { model: bare.model.clone().with_target_transform(Some(TargetTransform::Log1p)), ..bare };
         }
         other => panic!("say how a model of the kind `{other}` is made"),
     };
@@ -281,20 +289,23 @@ fn rows_that_pass_by_get_the_same_bits() {
     let cast = |name: &str, to: &DataType| arrow::compute::cast(batch.column_by_name(name).unwrap(), to).unwrap();
     let dictionary = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
     let frame = with(&[("age", cast("age", &DataType::Float64)), ("city", cast("city", &dictionary))]);
-    let passing = Passing::prepared(&scorer, &frame.schema(), &session()).unwrap();
+    let passing = Passing::prepared(&scorer, &frame.schema(), &default_spelling(), &session()).unwrap();
     assert_eq!(bits(&passing.score(&frame).unwrap()), expected);
     assert_eq!(bits(&passing.score(&frame.slice(100, 50)).unwrap()), expected[100..150]);
     // Without the column that identifies rows, and without rows.
-    let passing = Passing::prepared(&scorer, &without(&frame, &["id"]).schema(), &session()).unwrap();
+    let passing = Passing::prepared(&scorer, &without(&frame, &["id"]).schema(), &default_spelling(), &session()).unwrap();
     let names: Vec<String> = passing.schema().fields().iter().map(|f| f.name().clone()).collect();
     assert_eq!(names, ["city", "prediction", "probability"]);
     assert_eq!(passing.score(&without(&frame.slice(0, 0), &["id"])).unwrap().num_rows(), 0);
 
     let halves = with(&[("age", Arc::new(Float64Array::from(vec![0.5; ROWS])))]);
-    let passing = Passing::prepared(&scorer, &halves.schema(), &session()).unwrap();
+    let passing = Passing::prepared(&scorer, &halves.schema(), &default_spelling(), &session()).unwrap();
     let error = passing.score(&halves).unwrap_err().to_string();
     assert_eq!(error, "column `age` holds 0.5; the model knows whole numbers there");
-    let error = Passing::prepared(&scorer, &without(&frame, &["age"]).schema(), &session()).err().unwrap().to_string();
+    let error = Passing::prepared(&scorer, &without(&frame, &["age"]).schema(), &default_spelling(), &session())
+        .err()
+        .unwrap()
+        .to_string();
     assert!(error.starts_with("column `age` not found; the rows have `id`"), "{error}");
 }
 
@@ -304,13 +315,17 @@ async fn rows_of_a_table_are_prepared_as_they_pass() {
     let batch = batch();
     let table = json!({"name": "people", "path": "people.parquet", "types": {"years": "int64", "label": "utf8"}});
     let text = "SELECT id, amount, years + 0 AS age, substr(town, 3) AS city, label FROM people WHERE years < 70";
-    let job: Job = serde_json::from_value({
+    let mut job: Job = serde_json::from_value({
         let mut job = serde_json::to_value(the_job("zero")).unwrap();
         (job["tables"], job["prepare"]) = (json!([table]), json!(text));
         job
     })
     .unwrap();
     let scorer = train(&the_job("zero"), &batch);
+    let kinds = [("id", "int64"), ("amount", "float64"), ("years", "int64"), ("town", "utf8"), ("label", "utf8")];
+    let columns = kinds.map(|(name, kind)| json!({"name": name, "type": kind}));
+    let read = serde_json::from_value(json!({"name": "people", "reading": 2, "format": "parquet", "columns": columns})).unwrap();
+    set_input(&mut job, &[read], &pipeline_features(&scorer.pipeline), LabelUse::Optional);
     let column = |name: &str| Arc::clone(batch.column_by_name(name).unwrap());
     let years = arrow::compute::cast(&column("age"), &DataType::Float64).unwrap();
     let towns = column("city");

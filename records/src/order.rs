@@ -133,7 +133,8 @@ impl Existing {
             let read = if has_own_sql { &[][..] } else { &record.tables[..] };
             set_input(&mut existing.job, read, &pipeline_features(pipeline), labels);
         }
-        if let (Some(input), true) = (&mut existing.job.scoring, existing.job.write != Write::default()) {
+        let shows_target = existing.job.write != Write::default() || !existing.job.checks.is_empty();
+        if let Some(input) = existing.job.scoring.as_mut().filter(|_| shows_target) {
             input.keep.extend(existing.job.columns.target.clone());
         }
         existing

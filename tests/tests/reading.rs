@@ -62,10 +62,13 @@ fn released_models_predict_what_they_did() {
         }
         assert_damage_is_told(&sheaf, model, table);
     }
-    // They do not say which types their training found: codes without a zero are numbers, as they were.
+    // Their records list no table types, so the types of the features decide: codes without a zero are still text.
     sheaf.write("numbers.csv", "id,zip,city\n1,10115,Bonn\n");
-    let refused = sheaf.run(&["predict", "codes", "--store", "store", "--table", "rows=numbers.csv", "--to", "numbers"]);
-    assert!(refused.stderr.contains("column `zip` is int64, utf8 is needed"), "{refused:?}");
+    sheaf.write("mixed.csv", "id,zip,city\n1,10115,Bonn\n2,01067,Bonn\n");
+    for file in ["numbers", "mixed"] {
+        sheaf.run(&["predict", "codes", "--store", "store", "--table", &format!("rows={file}.csv"), "--to", file]).succeeded();
+    }
+    assert!(rows(&sheaf, "mixed").starts_with(&rows(&sheaf, "numbers")));
     let shown = sheaf.run(&["models", "show", "codes", "--store", "store", "-o", "json"]).succeeded().json();
     assert!(shown.get("tables").is_none() && shown.get("profile").is_none());
 }

@@ -22,6 +22,10 @@ impl RowFormat for Libsvm {
         true
     }
 
+    fn omits_zeros(&self) -> bool {
+        true
+    }
+
     fn rows(&self, file: Input, wanted: Option<&Schema>) -> Result<Rows, String> {
         let index = |field: &Arc<Field>| field.name().strip_prefix('f')?.parse::<usize>().ok();
         let features = wanted.map(|schema| schema.fields().iter().filter_map(index).collect());

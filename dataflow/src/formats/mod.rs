@@ -100,6 +100,11 @@ pub(crate) trait RowFormat: Sync {
         false
     }
 
+    /// Whether a column that a file lacks is 0 by the format's definition, and so deserves no warning.
+    fn omits_zeros(&self) -> bool {
+        false
+    }
+
     /// Reads a file. Columns that are not among the wanted ones, where there are such, may be left out. Fields of [`found`] hold
     /// text whose type depends on all files.
     ///

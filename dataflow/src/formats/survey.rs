@@ -115,7 +115,8 @@ pub(crate) async fn survey(
         return Err(DataError::input(files.first().map_or("", |file| &file.location), message));
     }
     let (mut warnings, count) = (nested, files.len());
-    for column in columns.iter().filter(|column| column.files < count && matches!(column.values, Values::Typed(_))) {
+    let has_gaps = |column: &&Column| column.files < count && matches!(column.values, Values::Typed(_)) && !format.omits_zeros();
+    for column in columns.iter().filter(has_gaps) {
         let lacking = count - column.files;
         warnings.push(format!("column `{}` is not in {lacking} of {count} files: it is null there", column.name));
     }

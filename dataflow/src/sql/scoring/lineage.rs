@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, TableReference};
-use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
+use datafusion::logical_expr::utils::{merge_schema, split_conjunction};
+use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, Operator};
 
 use super::predicates::unmark;
 
@@ -58,11 +59,14 @@ pub(super) struct ColumnLineage {
     pub keys: OriginSet,
     /// The origins that the query does more with than pass them on.
     pub computed: OriginSet,
+    /// The origins of expressions that give other results for a whole float than for the same integer.
+    pub integer_sensitive: OriginSet,
 }
 
 /// The input columns of a plan node by name, and those of the enclosing queries.
 struct InputScope<'a> {
     columns: HashMap<String, Vec<(Option<TableReference>, ValueSources)>>,
+    schema: DFSchema,
     outer: Option<&'a InputScope<'a>>,
 }
 
@@ -114,7 +118,7 @@ impl ColumnLineage {
             P::Subquery(_) => RowConsumer::Subquery,
             _ => consumer.max(RowConsumer::OtherRows),
         };
-        let mut scope = InputScope { columns: HashMap::new(), outer };
+        let mut scope = InputScope { columns: HashMap::new(), schema: merge_schema(&plan.inputs()), outer };
         let mut inputs = Vec::new();
         for input in plan.inputs() {
             // The right side of a lateral join sees the left side.
@@ -234,9 +238,10 @@ impl ColumnLineage {
 
     fn trace_computation(&mut self, expr: &Expr, scope: &InputScope<'_>) -> ValueSources {
         let mut sources = ValueSources::default();
-        let mut subqueries = Vec::new();
+        let (mut subqueries, mut is_sensitive) = (Vec::new(), false);
         // The visitor never fails.
         let _ = expr.apply(|node| {
+            is_sensitive |= needs_integers(node, &scope.schema);
             match node {
                 Expr::Column(column) => sources.add(&scope.find(column)),
                 Expr::OuterReferenceColumn(_, column) => {
@@ -255,6 +260,26 @@ impl ColumnLineage {
             sources.add(&self.new_origin(None, outputs.into_iter().flat_map(|output| output.all).collect()));
         }
         self.computed.extend(&sources.all);
+        self.integer_sensitive.extend(sources.all.iter().filter(|_| is_sensitive));
         sources
+    }
+}
+
+/// Returns whether an operation may fail or give another result if its integer operands are replaced by floats. This
+/// holds for integer division, bitwise operators, hashes, and anything that makes text or a date.
+fn needs_integers(expr: &Expr, schema: &DFSchema) -> bool {
+    use Operator as O;
+    let kind = || expr.get_type(schema).ok();
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { op: O::Divide, .. }) => kind().is_none_or(|kind| kind.is_integer()),
+        Expr::BinaryExpr(BinaryExpr {
+            op: O::BitwiseAnd | O::BitwiseOr | O::BitwiseXor | O::BitwiseShiftLeft | O::BitwiseShiftRight,
+            ..
+        }) => true,
+        Expr::ScalarFunction(call) if call.name() == "hash_random" => true,
+        Expr::BinaryExpr(_) | Expr::ScalarFunction(_) | Expr::Cast(_) | Expr::TryCast(_) => {
+            kind().is_none_or(|kind| !kind.is_numeric() && kind != DataType::Boolean)
+        }
+        _ => false,
     }
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
-use sheaf_job::{Job, JobError, LabelUse, ScoringInput, Table};
+use sheaf_job::{Format, Job, JobError, LabelUse, ScoringInput, Table};
 
 use self::lineage::ColumnLineage;
 use self::predicates::PredicateCounter;
@@ -31,6 +31,7 @@ use crate::dataset::View;
 const PREPARED: &str = "prepared";
 
 /// A job's query and the views that it may read.
+#[derive(Clone)]
 pub(crate) struct JobQuery {
     /// The query's place in the job file.
     pub(crate) path: String,
@@ -51,31 +52,40 @@ impl JobQuery {
     }
 }
 
-/// Rewrites the query of a job that scores rows ([`Job::scoring`]), and returns warnings about the tables.
-/// `json_tables` names the tables that are JSON files.
+/// The outcome of [`adapt`], apart from the rewritten query.
+#[derive(Default)]
+pub(crate) struct Adaptation {
+    /// Warnings about the tables.
+    pub(crate) warnings: Vec<String>,
+    /// The query with no change but the removed filters, if there were any. Files must be pruned by this one.
+    pub(crate) unfiltered: Option<JobQuery>,
+}
+
+/// Rewrites the query of a job that scores rows ([`Job::scoring`]). `formats` holds the format of each table,
+/// or nothing if the rows are a stream.
 ///
 /// A query that cannot be planned over the training tables is left as it is, so that the planner reports the error.
 #[inline(never)]
 pub(crate) fn adapt<'a>(
     session: &'a SessionContext,
     job: &'a Job,
-    (tables, json_tables): (&'a [TableShape], &'a [&'a str]),
+    (tables, formats): (&'a [TableShape], &'a [Format]),
     query: &'a mut JobQuery,
     now_ns: i64,
-) -> BoxFuture<'a, Vec<String>> {
+) -> BoxFuture<'a, Adaptation> {
     Box::pin(async move {
-        let Some(input) = job.scoring.as_deref() else { return Vec::new() };
+        let Some(input) = job.scoring.as_deref() else { return Adaptation::default() };
         // The model's query is the job's own, or a view that the job's query filters or joins.
         let model_view = query.views.iter().rposition(|view| view.sql == input.query).filter(|_| query.text != input.query);
         if model_view.is_none() && query.text != input.query {
-            return Vec::new();
+            return Adaptation::default();
         }
         let visible = model_view.unwrap_or(query.views.len());
-        let compare = |table: &'a TableShape| {
+        let compare = |(at, table): (usize, &'a TableShape)| {
             let trained = input.tables.iter().find(|trained| trained.name == table.name)?;
-            Some(TableComparison::new(trained, table, json_tables.contains(&table.name.as_str())))
+            Some(TableComparison::new(trained, table, formats.get(at).copied()))
         };
-        let compared: Vec<TableComparison<'a>> = tables.iter().filter_map(compare).collect();
+        let compared: Vec<TableComparison<'a>> = tables.iter().enumerate().filter_map(compare).collect();
 
         let mut counter = PredicateCounter::default();
         let marked_views: Vec<ViewText> =
@@ -83,7 +93,7 @@ pub(crate) fn adapt<'a>(
         let marked = counter.mark(&input.query);
         let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
         if !may_drop_filters && !compared.iter().any(TableComparison::differs) {
-            return Vec::new();
+            return Adaptation::default();
         }
         let training_shape = |table: &TableShape| {
             compared
@@ -92,12 +102,15 @@ pub(crate) fn adapt<'a>(
                 .map_or_else(|| table.clone(), TableComparison::training_shape)
         };
         let shapes: Vec<TableShape> = tables.iter().map(training_shape).collect();
-        let Ok(plan) = plan_views(session, job, &shapes, &marked_views, &marked, now_ns).await else { return Vec::new() };
+        let Ok(plan) = plan_views(session, job, &shapes, &marked_views, &marked, now_ns).await else {
+            return Adaptation::default();
+        };
 
         let lineage = ColumnLineage::trace(&plan);
         let absent: ColumnSet<'_> = compared.iter().flat_map(TableComparison::absent_columns).collect();
         let usage = QueryUsage::analyse(&lineage, input, &job.columns, &absent);
         remove_filters(query, model_view, &usage.label_filters);
+        let unfiltered = (!usage.label_filters.is_empty()).then(|| query.clone());
         // Without SQL of its own, the query names no column that would need a placeholder.
         let has_sql = tables.iter().all(|table| input.query != whole_table(&table.name));
         if let Some(list) = select_list(&lineage, &usage, &absent, input, job).filter(|_| has_sql) {
@@ -107,7 +120,7 @@ pub(crate) fn adapt<'a>(
         let converting: Vec<ViewText> =
             compared.iter().filter_map(|table| table.build_view(&usage, has_sql, &mut warnings)).collect();
         query.views.splice(..0, converting);
-        warnings
+        Adaptation { warnings, unfiltered }
     })
 }
 

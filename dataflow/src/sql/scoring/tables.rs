@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema};
-use sheaf_job::TrainingTable;
+use sheaf_job::{Format, TrainingTable};
 
 use super::quote;
 use super::usage::QueryUsage;
@@ -21,19 +21,19 @@ pub(super) struct TableComparison<'a> {
     given: HashMap<&'a str, &'a DataType>,
     /// The columns that only the new table has.
     extra: Vec<&'a Field>,
-    /// Whether the table is JSON, in which a null field may be left out.
-    is_json: bool,
+    /// The format of the table's files, or `None` for a stream.
+    format: Option<Format>,
 }
 
 impl<'a> TableComparison<'a> {
-    pub fn new(trained: &'a TrainingTable, table: &'a TableShape, is_json: bool) -> Self {
+    pub fn new(trained: &'a TrainingTable, table: &'a TableShape, format: Option<Format>) -> Self {
         let fields = || table.schema.fields().iter().map(Arc::as_ref);
         let names: HashSet<&String> = trained.columns.iter().map(|(name, _)| name).collect();
         Self {
             trained,
             given: fields().map(|field| (field.name().as_str(), field.data_type())).collect(),
             extra: fields().filter(|field| !names.contains(field.name())).collect(),
-            is_json,
+            format,
         }
     }
 
@@ -70,7 +70,11 @@ impl<'a> TableComparison<'a> {
         for (name, kind) in &self.trained.columns {
             let (column, trained) = ((self.name(), name.as_str()), types::parse(kind));
             let value = match self.given.get(name.as_str()) {
-                Some(given) if trained.as_ref().is_some_and(|trained| needs_conversion(given, trained, usage, column)) => {
+                Some(given)
+                    if trained
+                        .as_ref()
+                        .is_some_and(|trained| needs_conversion(given, trained, usage, column, self.format.is_some())) =>
+                {
                     quote(name)
                 }
                 Some(_) => {
@@ -81,7 +85,7 @@ impl<'a> TableComparison<'a> {
                     "NULL".to_owned()
                 }
                 None if usage.needed.contains(&column)
-                    && self.is_json
+                    && self.format == Some(Format::Json)
                     && is_omitted_field(name, &given_names, &trained_names) =>
                 {
                     omitted.push(format!("`{name}`"));
@@ -104,7 +108,7 @@ impl<'a> TableComparison<'a> {
 }
 
 /// Returns whether a column has to be converted before the query reads it.
-fn needs_conversion(given: &DataType, trained: &DataType, usage: &QueryUsage<'_>, column: (&str, &str)) -> bool {
+fn needs_conversion(given: &DataType, trained: &DataType, usage: &QueryUsage<'_>, column: (&str, &str), is_file: bool) -> bool {
     // A column of an unsupported type has the type null while planning, and the planner reports it.
     if given == trained || given.is_null() {
         return false;
@@ -115,9 +119,18 @@ fn needs_conversion(given: &DataType, trained: &DataType, usage: &QueryUsage<'_>
     // The feature pipeline applies the same conversion to the columns that reach it with a compatible type.
     let is_compatible = Type::of(trained).zip(Type::of(given)).is_some_and(|(trained, given)| trained.accepts(given));
     match (usage.needed.contains(&column), usage.computed.contains(&column)) {
-        (true, true) => !is_wider,
+        (true, true) => !is_wider && (!is_file || !query_can_read(given, trained, usage.integer_sensitive.contains(&column))),
         (true, false) => !is_compatible,
         // Other columns are converted only as far as the query and the metrics need to read them at all.
         (false, is_computed) => (is_computed || usage.label.contains(&column)) && !(given.is_numeric() && trained.is_numeric()),
+    }
+}
+
+/// Returns whether a query can compute with a file's own type, which may hold values that the training type cannot:
+/// fractions where training had integers, or numbers where it had text.
+fn query_can_read(given: &DataType, trained: &DataType, is_integer_sensitive: bool) -> bool {
+    match trained {
+        DataType::Utf8 => true,
+        _ => trained.is_integer() && *given == DataType::Float64 && !is_integer_sensitive,
     }
 }

@@ -19,6 +19,8 @@ pub(super) struct QueryUsage<'a> {
     pub label: ColumnSet<'a>,
     /// The columns that the query does more with than pass them on.
     pub computed: ColumnSet<'a>,
+    /// The columns for which it matters whether a whole number is an integer or a float.
+    pub integer_sensitive: ColumnSet<'a>,
 }
 
 impl<'a> QueryUsage<'a> {
@@ -36,7 +38,7 @@ impl<'a> QueryUsage<'a> {
         let serves_label = |predicate: &PredicateUse| {
             let direct = &predicate.sources.direct;
             // A filter on a label column that the rows lack cannot be evaluated at all.
-            if direct.intersection(&label.all).any(is_absent) {
+            if direct.intersection(&label.all).any(|origin| is_absent(origin) && !features.all.contains(origin)) {
                 return true;
             }
             let mut tested = direct.intersection(&label_only).peekable();
@@ -63,6 +65,7 @@ impl<'a> QueryUsage<'a> {
             needed: columns_of(lineage, needed),
             label: columns_of(lineage, label.all.iter().filter(|_| input.labels == LabelUse::Required)),
             computed: columns_of(lineage, &lineage.computed),
+            integer_sensitive: columns_of(lineage, &lineage.integer_sensitive),
             label_filters,
         }
     }
