@@ -164,7 +164,7 @@ class Serving(Case):
         whole = stream(NEW[:5])
         with self.served("m@1 --max-body 64KiB") as url:
             for body, headers, status, why in [
-                ([ROW, ROW | {"income": "1,5"}], {}, 400, '`income`.*row 2 has "1,5"'),
+                ([ROW, ROW | {"income": "1,5"}], {}, 400, 'row 2: column `income` holds "1,5"'),
                 ([ROW | {"at": 1767225600}], {}, 400, "`at`.*a time as text"),
                 ([ROW | {"at": "03/04/2026"}], {}, 400, "`at`.*03/04/2026"),
                 ([{"incom": 1}], {}, 400, "reads `income`"),
