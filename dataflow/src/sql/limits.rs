@@ -13,7 +13,7 @@ use super::message;
 const MAX_NODES: usize = 4_000;
 /// Joins, subqueries, aggregates, windows and sorts above each other. The optimizer cannot merge them, and planning,
 /// serializing and running a plan all take stack for each.
-const MAX_HEIGHT: usize = 400;
+const MAX_HEIGHT: usize = 1_000;
 /// Columns of one step.
 const MAX_COLUMNS: usize = 20_000;
 /// Columns of all steps.
