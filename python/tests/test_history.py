@@ -148,10 +148,21 @@ class History(HistoryCase):
         error = self.run_history({"r": rows, "e": one_event_each([dt.date(2026, 1, 1)])}, count, [2])
         self.assertIn("cannot be matched", error)
 
+    def test_numbers_are_seconds_since_1970(self):
+        draw = random.Random(50)
+        rows, events = (random_table(draw, count, "UTC", "2026-05-01", "us") for count in (60, 200))
+        events = events.with_columns(v=pl.col("id") / 2)
+        expected = expected_features(rows, events, "e", "UTC", ["1d"], []).select("id", "e_sum_v_1d", "e_days_since")
+        seconds = pl.col("at").dt.epoch("s")
+        tables = {"r": rows.with_columns(seconds), "e": events.with_columns(seconds.cast(pl.Float64))}
+        warnings = self.run_history(tables, {"windows": "1d", "e": {"sum": "v", "since": True}})
+        self.assertIn("column `at` of `r` holds numbers, which are read as seconds since 1970", warnings)
+        assert_frame_equal(self.prepared().select(expected.columns), expected, rel_tol=1e-12)
+
     def test_unusable_times_are_rejected_by_name(self):
         rows, count = one_event_each([1], self.LATER), {"e": {"count": True}}
-        error = self.run_history({"r": rows, "e": one_event_each([1], 20260501)}, count, [2])
-        self.assertIn("column `at` of `e` holds numbers", error)
+        error = self.run_history({"r": rows, "e": one_event_each([1], 20260501)}, count, [1, 2])
+        self.assertIn("column `at` of `e` holds 20260501, which looks like a date", error)
         error = self.run_history({"r": rows, "e": one_event_each([1], dt.date(1, 1, 1))}, count, [1, 2])
         self.assertIn("column `at` of `e` holds 0001-01-01", error)
         error = self.run_history({"r": one_event_each([1], dt.date(9999, 12, 31)), "e": rows}, count, [1, 2])

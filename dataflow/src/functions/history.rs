@@ -22,14 +22,22 @@ const END: i64 = 9_214_646_400 * SECOND_NS;
 const NEVER: i64 = END + 2 * DAY_SECONDS * SECOND_NS;
 
 /// All of these functions.
-pub(super) const HISTORY_FUNCTIONS: [HistoryFunction; 5] =
-    [HistoryFunction::Time, HistoryFunction::Key, HistoryFunction::Day, HistoryFunction::Midnight, HistoryFunction::Shift];
+pub(super) const HISTORY_FUNCTIONS: [HistoryFunction; 6] = [
+    HistoryFunction::Time,
+    HistoryFunction::Seconds,
+    HistoryFunction::Key,
+    HistoryFunction::Day,
+    HistoryFunction::Midnight,
+    HistoryFunction::Shift,
+];
 
 /// One of the functions. All arguments but the first are constants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum HistoryFunction {
     /// `history_time(time, label, is_event)` converts a date or timestamp.
     Time,
+    /// `history_seconds(number, label)` returns seconds since 1970, or fails if they look like a date such as 20260110.
+    Seconds,
     /// `history_key(float, label)` returns a key, or fails if it is too large to tell integers apart.
     Key,
     /// `history_day(time, zone)` returns the local date, as its midnight in UTC.
@@ -44,6 +52,7 @@ impl ScalarUDFImpl for HistoryFunction {
     fn name(&self) -> &str {
         match self {
             Self::Time => "history_time",
+            Self::Seconds => "history_seconds",
             Self::Key => "history_key",
             Self::Day => "history_day",
             Self::Midnight => "history_midnight",
@@ -59,6 +68,7 @@ impl ScalarUDFImpl for HistoryFunction {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         match (self, args.first()) {
+            (Self::Seconds, Some(seconds)) if seconds.is_numeric() => Ok(seconds.clone()),
             (Self::Key, Some(key)) if key.is_floating() => Ok(key.clone()),
             (Self::Shift, Some(DataType::Timestamp(..))) => Ok(DataType::Int64),
             (Self::Time | Self::Day | Self::Midnight, Some(DataType::Date32 | DataType::Timestamp(..))) => {
@@ -78,6 +88,7 @@ impl ScalarUDFImpl for HistoryFunction {
         let values = args.args[0].to_array(args.number_rows)?;
         let zone = || Zone::read(text).ok_or_else(|| exec_datafusion_err!("unknown time zone `{text}`"));
         let result: ArrayRef = match (self, constant(2)) {
+            (Self::Seconds, _) => check_seconds(&values, text).map(|()| values)?,
             (Self::Key, _) => check_key(&values, text).map(|()| values)?,
             (Self::Time, Some(ScalarValue::Boolean(Some(is_event)))) => Arc::new(convert_times(&values, text, *is_event)?),
             (Self::Day | Self::Midnight, _) => {
@@ -116,6 +127,26 @@ fn convert_times(values: &ArrayRef, label: &str, is_event: bool) -> Result<Times
             let fix = if is_event { "exclude such events with `where`" } else { "filter such rows out in a table with `sql`" };
             exec_err!("{label} holds {value}, but `history` supports only the years 1678 to 2261; {fix}")
         }
+    }
+}
+
+/// Fails if a number is a date from 1900 to 2100 written as YYYYMMDD. As seconds, it would lie in the summer of 1970.
+fn check_seconds(numbers: &ArrayRef, label: &str) -> Result<()> {
+    let is_date = |number: &f64| {
+        let (month, day) = (*number as i64 / 100 % 100, *number as i64 % 100);
+        (19_000_101.0..=21_001_231.0).contains(number)
+            && number.fract() == 0.0
+            && (1..=12).contains(&month)
+            && (1..=31).contains(&day)
+    };
+    let wide = cast(numbers, &DataType::Float64)?;
+    match wide.as_primitive::<Float64Type>().iter().flatten().find(is_date) {
+        None => Ok(()),
+        Some(number) => exec_err!(
+            "{label} holds {number}, which looks like a date, but `history` reads numbers as seconds since 1970; convert the \
+             column in a table with `sql`, by to_date(CAST(… AS VARCHAR), '%Y%m%d') for dates or \
+             to_timestamp_seconds(…) for seconds"
+        ),
     }
 }
 

@@ -33,6 +33,7 @@ const HIDDEN: &[&str] = &[
     "history_day",
     "history_key",
     "history_midnight",
+    "history_seconds",
     "history_shift",
     "history_time",
     "input_file_name",

@@ -28,22 +28,18 @@ impl ColumnReader<'_> {
         matches!(self.type_of(&self.table.time), Some(DataType::Date32))
     }
 
-    /// Returns the time as a nanosecond timestamp. A date becomes its midnight in UTC.
-    pub(super) fn time(&self, of_events: bool) -> Result<String, JobError> {
-        let TimedTable { name, time, .. } = self.table;
-        let column = quote_name(time);
-        match self.type_of(time) {
-            Some(DataType::Date32 | DataType::Timestamp(..)) => {
-                Ok(format!("history_time({column}, {}, {of_events})", self.label(time)))
-            }
+    /// Returns the time as a nanosecond timestamp. A date becomes its midnight in UTC, and numbers are seconds since 1970.
+    pub(super) fn time(&self, of_events: bool) -> String {
+        let (column, label) = (quote_name(&self.table.time), self.label(&self.table.time));
+        match self.type_of(&self.table.time) {
+            Some(DataType::Date32 | DataType::Timestamp(..)) => format!("history_time({column}, {label}, {of_events})"),
+            // DataFusion casts a BIGINT as seconds, but every other numeric type as nanoseconds.
+            Some(other) if other.is_integer() => format!("CAST(history_seconds(CAST({column} AS BIGINT), {label}) AS TIMESTAMP)"),
             Some(other) if other.is_numeric() => {
-                let message = format!("`history` needs dates or timestamps, but column `{time}` of `{name}` holds numbers");
-                Err(JobError::at(format!("tables.{name}.time"), message).hint(format!(
-                    "convert it in a table with `sql`: to_date(CAST({column} AS VARCHAR), '%Y%m%d') for 20260110, or \
-                     to_timestamp_seconds({column}) for seconds since 1970"
-                )))
+                let seconds = self.value(&self.table.time);
+                format!("CAST(to_timestamp(history_seconds(CAST({seconds} AS DOUBLE), {label})) AS TIMESTAMP)")
             }
-            _ => Ok(format!("CAST({column} AS TIMESTAMP)")),
+            _ => format!("CAST({column} AS TIMESTAMP)"),
         }
     }
 
@@ -115,6 +111,18 @@ fn sql_type(data_type: &DataType) -> Option<String> {
 /// Returns warnings about combinations of types that work, but often by mistake.
 pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<String> {
     let (rows, mut warnings) = (ColumnReader { table: &spec.rows, types }, Vec::new());
+    for TimedTable { name, time, .. } in
+        spec.tables().filter(|table| types(&table.name, &table.time).is_some_and(|ty| ty.is_numeric()))
+    {
+        let warning = format!(
+            "{NAME}: column `{time}` of `{name}` holds numbers, which are read as seconds since 1970; to make that explicit, \
+             convert it with to_timestamp_seconds in a table with `sql`"
+        );
+        // A table may be its own history.
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
     for source in &spec.sources {
         let (events, name) = (ColumnReader { table: &source.table, types }, &source.table.name);
         for (column, rows_column) in source.table.by.iter().zip(&spec.rows.by) {

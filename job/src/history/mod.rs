@@ -143,7 +143,7 @@ impl HistorySpec {
     /// Generates the view's SQL for the given column types.
     ///
     /// # Errors
-    /// A time column holds numbers, or the keys of rows and events cannot be compared.
+    /// The time zone is unknown, or the keys of rows and events cannot be compared.
     pub fn to_sql(&self, types: ColumnTypes<'_>) -> Result<TypedHistory, JobError> {
         let sql = timeline::generate_sql(self, types)?;
         Ok(TypedHistory { sql, warnings: columns::type_warnings(self, types) })

@@ -28,7 +28,7 @@ pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result
         branches: String::new(),
         uses_days: false,
     };
-    let time = timeline.rows.time(false)?;
+    let time = timeline.rows.time(false);
     for source in &spec.sources {
         timeline.add_source(source)?;
     }
@@ -82,7 +82,7 @@ impl Timeline<'_> {
         // If the rows are dates in UTC as well, the two axes are the same, and one sort serves both.
         let by_day = events.has_dates() && (self.offsets.is_some() || !self.rows.has_dates());
         self.uses_days |= by_day;
-        let (axis, time) = (if by_day { DAY } else { TIME }, events.time(true)?);
+        let (axis, time) = (if by_day { DAY } else { TIME }, events.time(true));
 
         let (mut columns, mut predicates) = (Vec::new(), Vec::new());
         for (column, rows_column) in source.table.by.iter().zip(&self.rows.table.by) {
@@ -92,7 +92,7 @@ impl Timeline<'_> {
         }
         columns.push(format!("{time} + INTERVAL '1 nanosecond' AS {axis}"));
         columns.push(format!("false AS {IS_ROW}"));
-        predicates.push(format!("{} IS NOT NULL", quote_name(&source.table.time)));
+        predicates.push(format!("{} IS NOT NULL", events.value(&source.table.time)));
         predicates.extend(source.filter.as_ref().map(|filter| format!("({filter})")));
 
         // Features with the same argument share a helper column.
