@@ -59,3 +59,141 @@ fn searches_beside_scikit_learn() {
 fn decisions_slices_and_intervals_beside_scikit_learn_fairlearn_and_scipy() {
     passes("test_evaluation");
 }
+
+#[test]
+fn alerts_reach_a_webhook_in_each_format() {
+    passes("test_alerts");
+}
+
+#[test]
+fn cloud_credentials_are_found() {
+    passes("test_credentials");
+}
+
+#[test]
+fn command_line_input_and_output() {
+    passes("test_command_line");
+}
+
+#[test]
+fn delta_tables_match_deltalake() {
+    passes("test_delta");
+}
+
+#[test]
+fn drift_of_rare_values_matches_scipy() {
+    passes("test_drift");
+}
+
+#[test]
+fn estimators_pass_check_estimator() {
+    passes("test_estimator_checks");
+}
+
+#[test]
+fn encoders_and_folds_match_scikit_learn() {
+    passes("test_features_and_folds");
+}
+
+#[test]
+fn file_formats_match_their_writers() {
+    passes("test_file_formats");
+}
+
+#[test]
+fn data_frames_convert_without_loss() {
+    passes("test_frames");
+}
+
+#[test]
+fn history_matches_polars() {
+    passes("test_history");
+}
+
+#[test]
+fn imported_files_match_their_libraries() {
+    passes("test_import_files");
+}
+
+#[test]
+fn imported_objects_match_their_libraries() {
+    passes("test_imports");
+}
+
+#[test]
+fn oversized_input_is_rejected() {
+    passes("test_input_limits");
+}
+
+#[test]
+fn models_are_promoted_exported_and_monitored() {
+    passes("test_model_lifecycle");
+}
+
+#[test]
+fn predictions_keep_the_order_of_the_frame() {
+    passes("test_prediction_order");
+}
+
+#[test]
+fn all_entry_points_score_the_same_inputs() {
+    passes("test_scoring");
+}
+
+#[test]
+fn target_transforms_match_scikit_learn() {
+    passes("test_target_transform");
+}
+
+#[test]
+fn transform_jobs_match_scikit_learn() {
+    passes("test_transform_jobs");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn random_delta_histories_match_deltalake() {
+    passes("test_delta_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn all_estimators_pass_check_estimator() {
+    passes("test_estimator_checks_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn many_random_histories_match_polars() {
+    passes("test_history_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_grid_of_imported_models_matches_their_libraries() {
+    passes("test_imports_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn planning_time_is_linear_in_columns() {
+    passes("test_input_limits_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_full_matrix_of_scoring_inputs() {
+    passes("test_scoring_full");
+}
+
+#[test]
+fn every_python_test_module_is_run() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/tests");
+    for entry in std::fs::read_dir(folder).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if let Some(module) = name.strip_suffix(".py").filter(|module| module.starts_with("test_")) {
+            let call = format!("passes(\"{module}\")");
+            assert!(include_str!("python_package.rs").contains(&call), "add a test that calls {call}");
+        }
+    }
+}
