@@ -122,6 +122,7 @@ pub struct ColumnPower {
     /// The exponent.
     pub lambda: f64,
     /// The origin for [`Family::apply_relative`]. It is absent if the values include zero or have both signs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<f64>,
     /// Mean of the transformed values, relative to the origin.
     pub mean: f64,
