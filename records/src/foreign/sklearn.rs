@@ -140,7 +140,7 @@ impl StepSpec {
     fn into_change(self) -> Change {
         match self {
             Self::Fill(value) => Change::Fill(canonical_text(&value)),
-            Self::MissingValue(value) if value == 0.0 => Change::MissingBetween(-0.0, 0.0),
+            Self::MissingValue(0.0) => Change::MissingBetween(-0.0, 0.0),
             Self::MissingValue(value) => Change::MissingBetween(value, value),
             Self::MissingIndicator => Change::MissingIndicator,
             Self::Scale { shift, factor, divides } => Change::Scale(AffineScaling { shift, factor, divides, single: false }),
