@@ -44,7 +44,7 @@ pub struct PredictArgs {
     /// of the rows
     #[arg(long, value_name = "DIR")]
     pub to: String,
-    /// What happens to existing rows: `append` keeps them; `overwrite` also replaces rows that others wrote to a Delta table
+    /// Write mode: `append` keeps them; `overwrite` also replaces rows that others wrote to a Delta table
     /// [default: replace predictions of the same model, and fail if there are other rows]
     #[arg(long, value_parser = mode, hide_possible_values = true)]
     pub mode: Option<Mode>,

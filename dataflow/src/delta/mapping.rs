@@ -17,7 +17,7 @@ pub(crate) struct ColumnMapper<'l> {
     logical_names: BTreeSet<&'l str>,
 }
 
-/// How the columns of one data file relate to those of the table.
+/// The mapping from the columns of one data file to those of the table.
 #[derive(Debug, Default)]
 pub(crate) struct FileMapping {
     /// Logical names by names in the file, where they differ.

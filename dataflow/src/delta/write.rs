@@ -24,7 +24,7 @@ use crate::pin::PinnedFile;
 use crate::stores::Stores;
 use crate::table::PARALLEL;
 
-/// How often a commit is retried after another writer took its version.
+/// The number of times that a commit is retried after another writer took its version.
 const MAX_CONFLICTS: u32 = 100;
 
 /// A file that becomes part of a table.
@@ -43,7 +43,7 @@ pub struct Addition {
     pub run: String,
     /// The job section or model that owns the new files.
     pub writer: String,
-    /// What happens to the table's existing rows.
+    /// The treatment of the table's existing rows.
     pub mode: Mode,
 }
 

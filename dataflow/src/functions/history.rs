@@ -18,7 +18,7 @@ const DAY_SECONDS: i64 = 86_400;
 /// The start of the years 1678 and 2262, between which nanosecond timestamps have room for a zone's offset.
 const FIRST: i64 = -9_214_560_000 * SECOND_NS;
 const END: i64 = 9_214_646_400 * SECOND_NS;
-/// Where an event from 2262 on is placed: after every row, in every time zone.
+/// The time given to an event from 2262 on: after every row, in every time zone.
 const NEVER: i64 = END + 2 * DAY_SECONDS * SECOND_NS;
 
 /// All of these functions.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use sheaf_tests::fuzz::{TARGETS, Target, run_with_fixed_stack, supervisor};
+use sheaf_tests::fuzz::{FuzzTarget, TARGETS, run_with_fixed_stack, supervisor};
 
 const USAGE: &str = "usage: fuzz [--target NAME] [--seconds N] [--seed N] [--save FOLDER] [--replay FILE]
 
@@ -15,7 +15,7 @@ const USAGE: &str = "usage: fuzz [--target NAME] [--seconds N] [--seed N] [--sav
   --replay FILE   parse one saved input with --target, and print the outcome";
 
 struct FuzzOptions {
-    targets: Vec<Target>,
+    targets: Vec<FuzzTarget>,
     duration: Duration,
     seed: u64,
     save: Option<PathBuf>,

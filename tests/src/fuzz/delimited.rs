@@ -1,9 +1,9 @@
 //! Fuzz target: delimited text, with detection of its encoding, delimiter, header and types.
 
-use super::{Target, copy_seeds, table_file};
+use super::{FuzzTarget, copy_seeds, table_file};
 
-pub(super) const TARGET: Target =
-    Target { name: "delimited", seeds: || copy_seeds(SEEDS), tokens: TOKENS, open: || table_file::open("csv") };
+pub(super) const TARGET: FuzzTarget =
+    FuzzTarget { name: "delimited", seeds: || copy_seeds(SEEDS), tokens: TOKENS, open: || table_file::open("csv") };
 
 const SEEDS: &[&[u8]] = &[
     b"id,price,ok,day,note\n1,2.5,true,2026-01-31,plain\n2,NA,False,2026-02-01,\"a, \"\"b\"\"\nc\"\n3,-1e3,,,\n",

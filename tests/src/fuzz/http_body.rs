@@ -14,9 +14,9 @@ use sheaf_records::foreign::{self, Said};
 use sheaf_records::registry::Registry;
 use sheaf_serve::{ServeOptions, Server};
 
-use super::{InputParser, ScratchStore, Target, copy_seeds, model_import};
+use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds, model_import};
 
-pub(super) const TARGET: Target = Target { name: "http_body", seeds: build_seeds, tokens: TOKENS, open };
+pub(super) const TARGET: FuzzTarget = FuzzTarget { name: "http_body", seeds: build_seeds, tokens: TOKENS, open };
 
 /// The path and the content type for inputs that start with `0`, `1`, `2` and `3`.
 const ROUTES: [(&str, &str); 4] = [

@@ -2,9 +2,9 @@
 
 use sheaf_job::file::{self, Overrides, Source};
 
-use super::{InputParser, Target, copy_seeds, list_repository_files};
+use super::{FuzzTarget, InputParser, copy_seeds, list_repository_files};
 
-pub(super) const TARGET: Target = Target { name: "job_file", seeds: load_seeds, tokens: TOKENS, open };
+pub(super) const TARGET: FuzzTarget = FuzzTarget { name: "job_file", seeds: load_seeds, tokens: TOKENS, open };
 
 const SEEDS: &[&[u8]] = &[
     br#"version: 1

@@ -1,9 +1,9 @@
 //! Fuzz target: JSON tables, with the flattening of nested objects and the layouts of pandas.
 
-use super::{Target, copy_seeds, table_file};
+use super::{FuzzTarget, copy_seeds, table_file};
 
-pub(super) const TARGET: Target =
-    Target { name: "json", seeds: || copy_seeds(SEEDS), tokens: TOKENS, open: || table_file::open("json") };
+pub(super) const TARGET: FuzzTarget =
+    FuzzTarget { name: "json", seeds: || copy_seeds(SEEDS), tokens: TOKENS, open: || table_file::open("json") };
 
 const SEEDS: &[&[u8]] = &[
     br#"{"id":1,"user":{"age":30,"name":{"first":"A\u00e9"}},"v":[1,2.5]}

@@ -1,9 +1,9 @@
 //! Fuzz target: LIBSVM and SVMlight files.
 
-use super::{Target, copy_seeds, table_file};
+use super::{FuzzTarget, copy_seeds, table_file};
 
-pub(super) const TARGET: Target =
-    Target { name: "libsvm", seeds: || copy_seeds(SEEDS), tokens: TOKENS, open: || table_file::open("libsvm") };
+pub(super) const TARGET: FuzzTarget =
+    FuzzTarget { name: "libsvm", seeds: || copy_seeds(SEEDS), tokens: TOKENS, open: || table_file::open("libsvm") };
 
 const SEEDS: &[&[u8]] = &[
     b"+1 1:0.5 3:2\n-1 2:1e3 7:-4\n",

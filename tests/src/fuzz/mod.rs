@@ -25,7 +25,7 @@ use tokio::runtime::Runtime;
 use crate::simulation::rng::Rng;
 
 /// All targets.
-pub const TARGETS: [Target; 7] =
+pub const TARGETS: [FuzzTarget; 7] =
     [delimited::TARGET, json::TARGET, libsvm::TARGET, job_file::TARGET, sql::TARGET, model_import::TARGET, http_body::TARGET];
 
 /// The stack size for parsing. It is well below that of the coordinator's threads, so that deep recursion shows up here first.
@@ -40,7 +40,7 @@ pub type InputParser = Box<dyn FnMut(&[u8]) -> Result<(), String>>;
 
 /// A parser with what the fuzzer needs to know about its format.
 #[derive(Clone, Copy)]
-pub struct Target {
+pub struct FuzzTarget {
     /// The value of `--target`, and the folder of its saved failures.
     pub name: &'static str,
     /// Returns valid inputs to start from.
@@ -62,7 +62,7 @@ pub struct InputGenerator {
 
 impl InputGenerator {
     /// Starts from the target's seed inputs.
-    pub fn new(target: &Target, seed: u64) -> Self {
+    pub fn new(target: &FuzzTarget, seed: u64) -> Self {
         let corpus = (target.seeds)();
         let rng = Rng::new(seed, target.name);
         Self { rng, tokens: target.tokens, seed_count: corpus.len(), corpus, messages: HashSet::new() }

@@ -2,9 +2,9 @@
 
 use sheaf_records::foreign::{self, Said};
 
-use super::{InputParser, Target, list_repository_files};
+use super::{FuzzTarget, InputParser, list_repository_files};
 
-pub(super) const TARGET: Target = Target { name: "model_import", seeds: load_seeds, tokens: TOKENS, open };
+pub(super) const TARGET: FuzzTarget = FuzzTarget { name: "model_import", seeds: load_seeds, tokens: TOKENS, open };
 
 /// The folder of the models that the importers' own tests use.
 const FIXTURES: &str = "records/tests/foreign";

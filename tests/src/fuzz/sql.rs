@@ -5,9 +5,9 @@ use sheaf_dataflow::query::QueryRequest;
 use sheaf_dataflow::query::asked::Asked;
 use sheaf_job::Table;
 
-use super::{InputParser, ScratchStore, Target, copy_seeds};
+use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds};
 
-pub(super) const TARGET: Target = Target { name: "sql", seeds: || copy_seeds(SEEDS), tokens: TOKENS, open };
+pub(super) const TARGET: FuzzTarget = FuzzTarget { name: "sql", seeds: || copy_seeds(SEEDS), tokens: TOKENS, open };
 
 const ROWS: &[u8] = br#"{"id": 1, "x": 0.5, "g": "a", "day": "2026-01-31", "v": [1, 2]}"#;
 

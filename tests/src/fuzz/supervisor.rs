@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use sheaf_records::canonical::hash_bytes;
 
-use super::{InputGenerator, Target, run_with_fixed_stack};
+use super::{FuzzTarget, InputGenerator, run_with_fixed_stack};
 use crate::cluster::usage::cpu_time;
 
 /// The CPU time after which one input counts as a failure. CPU time does not depend on the load of the machine.
@@ -44,7 +44,7 @@ impl fmt::Display for FuzzReport {
 }
 
 /// Fuzzes a target for some time and prints each failure. Failing inputs are saved in `save/TARGET/`.
-pub fn supervise(target: &Target, first_seed: u64, duration: Duration, save: Option<&Path>) -> FuzzReport {
+pub fn supervise(target: &FuzzTarget, first_seed: u64, duration: Duration, save: Option<&Path>) -> FuzzReport {
     let (start, mut report, mut seed) = (Instant::now(), FuzzReport::default(), first_seed);
     while let Some(left) = duration.checked_sub(start.elapsed()) {
         let folder = tempfile::tempdir().unwrap();
@@ -93,7 +93,7 @@ pub fn supervise(target: &Target, first_seed: u64, duration: Duration, save: Opt
 }
 
 /// Parses generated inputs until the time is over or one of them ends the process.
-pub fn run_child(target: &Target, seed: u64, duration: Duration, folder: &Path) {
+pub fn run_child(target: &FuzzTarget, seed: u64, duration: Duration, folder: &Path) {
     /// The CPU time of this process in milliseconds when it began to parse the current input.
     static BEGAN_AT: AtomicU64 = AtomicU64::new(0);
     let cpu_millis = || cpu_time(std::process::id()).as_millis() as u64;

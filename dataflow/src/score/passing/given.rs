@@ -19,7 +19,7 @@ pub(super) struct InputColumns {
     pub positions: Vec<usize>,
     /// The names of the columns and the types that they are converted to.
     pub schema: SchemaRef,
-    /// How values are spelled in text.
+    /// The options for parsing values from text.
     pub spelling: CsvOptions,
 }
 

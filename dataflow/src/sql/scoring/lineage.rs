@@ -20,7 +20,7 @@ pub(super) struct ScanColumn {
     pub is_temporal: bool,
 }
 
-/// What a value depends on.
+/// The dependencies of a value.
 #[derive(Clone, Default)]
 pub(super) struct ValueSources {
     /// The origins in the same row. An aggregate, a window function or a subquery is an origin of its own.
@@ -88,7 +88,7 @@ impl InputScope<'_> {
     }
 }
 
-/// What reads the rows of a plan node.
+/// The consumer of a plan node's rows.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RowConsumer {
     /// Each row goes to the result by itself.
