@@ -41,7 +41,7 @@ pub fn found(request: &FitRequest, result: Value) -> Result<Vec<Cuts>, FitError>
     }
     let cuts: Vec<Cuts> =
         found.classes.into_iter().map(|class| (String::from_utf8_lossy(&class.value.0).into_owned(), class.cuts)).collect();
-    // Floats may hold class labels, as in Spark. The canonical text of a whole number has no decimal point.
+    // Floats may hold class labels, as in Spark. The canonical text of an integer value has no decimal point.
     let numeric = request.view.columns.iter().any(|(name, ty)| name == column && ty.is_number());
     match cuts.iter().find(|(value, _)| numeric && value.parse::<i128>().is_err()) {
         None => Ok(cuts),

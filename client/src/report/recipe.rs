@@ -1,4 +1,4 @@
-//! What a model was made of: data, split and feature steps. Keys read, all optional: `recipe {tables, target, target_transform, split, steps}`, `rows`.
+//! The training recipe of a model: data, split and feature steps. Keys read, all optional: `recipe {tables, target, target_transform, split, steps}`, `rows`.
 
 use serde_json::Value;
 

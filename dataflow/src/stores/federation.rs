@@ -32,7 +32,7 @@ struct ExternalAccount {
     credential_source: TokenSource,
 }
 
-/// Where the identity provider's token comes from.
+/// The source of the identity provider's token.
 #[derive(Deserialize)]
 struct TokenSource {
     file: Option<String>,

@@ -9,7 +9,7 @@ use super::patience::Patient;
 /// Connects to a store without credentials.
 #[derive(Debug)]
 pub(super) struct UnsignedConnector {
-    /// How to provide credentials for this kind of store.
+    /// Instructions for providing credentials to this kind of store.
     pub(super) remedy: &'static str,
 }
 

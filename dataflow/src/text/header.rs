@@ -122,7 +122,7 @@ fn describe_renames(given: &[String], names: &[String]) -> Vec<String> {
     warnings
 }
 
-/// What is to be said where a file seems to begin with a row and not with names: most of them are numbers, and not such as years.
+/// Returns a warning if a file seems to start with a data row, not a header: most names are numbers other than years.
 fn row_as_names(names: &[String]) -> Option<String> {
     let is_number = |name: &&String| name.parse::<f64>().is_ok_and(f64::is_finite);
     let numbers: Vec<&String> = names.iter().filter(is_number).collect();

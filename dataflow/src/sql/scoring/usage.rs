@@ -9,7 +9,7 @@ use super::lineage::{ColumnLineage, OriginSet, PredicateUse, ValueSources};
 /// Columns as pairs of a table name and a column name.
 pub(super) type ColumnSet<'a> = HashSet<(&'a str, &'a str)>;
 
-/// How a model's query uses its predicates and the columns of its tables.
+/// The use of predicates and table columns in a model's query.
 pub(super) struct QueryUsage<'a> {
     /// The numbers of the predicates that only serve the label.
     pub label_filters: BTreeSet<usize>,
@@ -19,7 +19,7 @@ pub(super) struct QueryUsage<'a> {
     pub label: ColumnSet<'a>,
     /// The columns that the query does more with than pass them on.
     pub computed: ColumnSet<'a>,
-    /// The columns for which it matters whether a whole number is an integer or a float.
+    /// The columns for which it matters whether their type is an integer or a float.
     pub integer_sensitive: ColumnSet<'a>,
 }
 
