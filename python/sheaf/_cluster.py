@@ -71,6 +71,13 @@ class Session(Cluster):
                 atexit.register(self.close)
             return self._scratch
 
+    def make_folder(self) -> Path:
+        """Creates an empty folder for the files of one table.
+
+        The names of these files must not be random: without a key, they determine the row ids and thus a random split.
+        """
+        return Path(tempfile.mkdtemp(prefix="table-", dir=self.scratch()))
+
     def env(self, folders: Iterable[Path] = ()) -> Mapping[str, str]:
         """Starts the workers if need be: they read the current folder, frames, and `folders`."""
         with self._lock:

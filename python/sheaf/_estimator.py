@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-import uuid
+import shutil
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -162,7 +162,10 @@ class Estimator(Parameterized):
                     weight: None if train.weights is None else weights,
                     segment: None if valid is None else np.full(rows, name),
                 }
-                yield from _with_columns(layout.blocks(samples.matrix, type(self).__name__), _without_none(roles))
+                # Dense and sparse rows are cut alike, so that they get the same row ids.
+                step = layout.block_rows(samples.matrix)
+                for block in _with_columns(layout.blocks(samples.matrix, type(self).__name__), _without_none(roles)):
+                    yield from (block.slice(start, step) for start in range(0, block.num_rows, step))
 
         self.run_ = self._run(blocks(), _without_none(sections))
         self.model_, self._layout = self.run_.model, layout
@@ -173,10 +176,10 @@ class Estimator(Parameterized):
             self.feature_names_in_ = np.asarray(layout.names, dtype=object)
 
     def _run(self, blocks: Iterator[pa.Table], sections: Mapping[str, Any]) -> Run:
-        file = session().scratch() / f"rows-{uuid.uuid4().hex[:8]}.parquet"
+        folder = session().make_folder()
         try:
-            _write_blocks(blocks, file)
-            job = Job({"name": self.algorithm}, tables={"rows": file}, **sections)
+            _write_blocks(blocks, folder)
+            job = Job({"name": self.algorithm}, tables={"rows": folder}, **sections)
             job._caller = f"{type(self).__name__}(...)"
             run = job.run(quiet=True)
             if run._result is None:
@@ -185,9 +188,9 @@ class Estimator(Parameterized):
                 raise KeyboardInterrupt
             return run
         except InvalidJob as error:
-            raise InvalidFit(str(error).replace(str(file), "X")) from None
+            raise InvalidFit(str(error).replace(str(folder), "X")) from None
         finally:
-            file.unlink(missing_ok=True)
+            shutil.rmtree(folder, ignore_errors=True)
 
     def _scores(self, X: Any, margins: bool = False) -> pa.Table:
         self._check_fitted()
@@ -439,15 +442,16 @@ def _with_columns(blocks: Iterator[pa.Table], columns: Mapping[str, Array]) -> I
         yield block
 
 
-def _write_blocks(blocks: Iterator[pa.Table], file: Path) -> None:
-    first = next(blocks)
-    with pq.ParquetWriter(file, first.schema) as writer:
-        writer.write_table(first)
-        for block in blocks:
-            try:
-                writer.write_table(block.cast(first.schema))
-            except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
-                raise ValueError(f"the columns of eval_set must have the types that they have in X: {error}") from None
+def _write_blocks(blocks: Iterator[pa.Table], folder: Path) -> None:
+    """Writes a file for each block. One writer would hold about 1 KB for each column of each block until its end."""
+    schema = None
+    for number, block in enumerate(blocks):
+        schema = block.schema if schema is None else schema
+        try:
+            typed = block if block.schema == schema else block.cast(schema)
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+            raise ValueError(f"the columns of eval_set must have the types that they have in X: {error}") from None
+        pq.write_table(typed, folder / f"part-{number:08}.parquet")
 
 
 def _find_classes(train: _Samples) -> Array:

@@ -29,7 +29,7 @@ _WIDEST = 20_000
 """The largest number of columns that a table may have."""
 
 _BLOCK_CELLS = 1 << 22
-"""The number of values that are converted at a time when a sparse matrix is read or written."""
+"""The number of values in a block of rows. A sparse matrix is converted one block at a time."""
 
 
 @dataclass(frozen=True)
@@ -142,6 +142,12 @@ class FeatureLayout:
         floats = frozenset(name for name, kind in kinds.items() if _is_whole(kind) and not has_steps)
         return cls(matrix.data.column_names, matrix.has_names, categories, floats, False, requires_finite)
 
+    def block_rows(self, matrix: FeatureMatrix) -> int:
+        """Returns the number of rows in a block of this matrix."""
+        rows, width = matrix.shape
+        values = matrix.data.nnz // max(1, rows) if self.is_sparse and matrix.is_sparse else width
+        return max(1, _BLOCK_CELLS // max(1, values))
+
     def blocks(self, matrix: FeatureMatrix, owner: str) -> Iterator[pa.Table]:
         """Yields the rows of a matrix in this layout, in at least one table. `owner` names the estimator in errors."""
         data = self._select(matrix, owner)
@@ -151,9 +157,8 @@ class FeatureLayout:
             return
         if self.requires_finite and not np.isfinite(data.data).all():
             raise _not_finite("X", owner)
-        rows, width = matrix.shape
-        step = max(1, _BLOCK_CELLS // (max(1, data.nnz // max(1, rows)) if self.is_sparse else width))
-        for start in range(0, max(1, rows), step):
+        step = self.block_rows(matrix)
+        for start in range(0, max(1, matrix.shape[0]), step):
             block = data[start : start + step]
             if self.is_sparse:
                 yield _pairs(block.indptr, block.indices, block.data)
@@ -221,6 +226,12 @@ def _as_category(column: pa.ChunkedArray, kind: pa.DataType, name: str) -> pa.Ch
         return column.cast(kind)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
         raise ValueError(f"column {name!r} of X must hold categories of the type {kind}: {error}") from None
+
+
+def encode_sparse_rows(X: Any, width: int) -> pa.Table:
+    """Converts a matrix to the input of a linear model that an estimator has fitted on `width` sparse columns."""
+    layout = FeatureLayout([f"x{at}" for at in range(width)], False, {}, frozenset(), True, True)
+    return pa.concat_tables(layout.blocks(read_matrix(X), "the model"))
 
 
 def _pairs(offsets: Array, indices: Array, values: Array) -> pa.Table:

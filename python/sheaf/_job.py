@@ -8,6 +8,7 @@ import html
 import json
 import os
 import re
+import shutil
 import tempfile
 import uuid
 import warnings
@@ -91,7 +92,7 @@ class Job:
     def forget(self) -> None:
         """Removes the files that frames were kept in; they are written again when they are needed."""
         for file in self._frames.values():
-            file.unlink(missing_ok=True)
+            discard_frame(file)
         self._frames.clear()
 
     def to_yaml(self) -> str:
@@ -379,9 +380,14 @@ def _is_remark(line: str) -> bool:
 
 def keep(frame: Any, name: str) -> Path:
     """Writes a frame where jobs of this session read it."""
-    file = session().scratch() / f"{name}-{uuid.uuid4().hex[:8]}.parquet"
+    file = session().make_folder() / f"{name}.parquet"
     _write_parquet(to_table(frame, f"table {name}"), file)
     return file
+
+
+def discard_frame(file: Path) -> None:
+    """Removes a file that `keep` has written, with its folder."""
+    shutil.rmtree(file.parent, ignore_errors=True)
 
 
 def _write_parquet(table: pa.Table, file: Path) -> None:

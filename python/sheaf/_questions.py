@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from ._cluster import Cluster, session
 from ._frames import is_place, read_stream
-from ._job import _absolute, _folder, keep
+from ._job import _absolute, _folder, discard_frame, keep
 from ._program import call, call_json
 from ._results import Facts
 
@@ -80,4 +80,4 @@ def _places(tables: Mapping[str, Any]) -> tuple[list[str], list[Path], list[str]
 
 def _forget(files: list[str]) -> None:
     for file in files:
-        Path(file).unlink(missing_ok=True)
+        discard_frame(Path(file))

@@ -61,6 +61,15 @@ class Jobs(Case):
         )
         self.assertIn("categorical: [other, code]", job.save("saved.yaml").read_text())
 
+    def test_a_random_split_without_a_key_is_reproducible(self) -> None:
+        hashes = set()
+        for _ in range(2):
+            sections = {"columns": {"target": "y"}, "split": {"by": "random", "test": 0.3}}
+            frame = stores()[["noise", "y"]]
+            with sheaf.Job(tables={"t": frame}, train={"algorithm": "linear_regression"}, **sections) as job:
+                hashes.add(job.run(quiet=True).result.model.sha256)
+        self.assertEqual(len(hashes), 1)
+
     def test_a_job_file_is_not_changed_but_warns(self) -> None:
         text = "version: 1\nname: f\ntables: {t: none.parquet}\ntrain: {algorithm: linear_regression, target: y}\n"
         Path("file.yaml").write_text(text)
