@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import IO, Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 
 def to_table(frame: Any, what: str = "the frame", *, index: bool | Callable[[str], bool] = True) -> pa.Table:
@@ -107,20 +108,39 @@ def like(frame: Any, table: pa.Table) -> Any:
 
 def match_keys(rows: pa.Table, table: pa.Table, key: list[str]) -> pa.ChunkedArray | None:
     """Returns the position in `table` of each of `rows`, or `None` if the key does not match them one to one."""
-    if not key or not set(key) <= set(table.column_names):
+    if not key or not set(key) <= set(table.column_names) & set(rows.column_names):
         return None
     try:
-        keys = table.select(key).cast(pa.schema([(name, rows.schema.field(name).type) for name in key]))
+        keys = table.select(key).cast(rows.select(key).schema)
+        codes = _encode_values(pa.concat_tables([rows.select(key), keys]))
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
-        return None  # `prepare` has made another column of this name.
-    names = [f"key{at}" for at in range(len(key))]
+        return None  # `prepare` has made another column of this name, or its values cannot be compared.
 
     def numbered(columns: pa.Table, name: str) -> pa.Table:
-        return columns.rename_columns(names).append_column(name, pa.array(range(columns.num_rows), pa.int64()))
+        return columns.append_column(name, pa.array(range(columns.num_rows), pa.int64()))
 
-    pairs = numbered(rows.select(key), "row").join(numbered(keys, "position"), names, join_type="inner")
+    ours, theirs = numbered(codes.slice(0, rows.num_rows), "row"), numbered(codes.slice(rows.num_rows), "position")
+    pairs = ours.join(theirs, codes.column_names, join_type="inner")
     sizes = {rows.num_rows, pairs.num_rows, len(pairs["row"].unique()), len(pairs["position"].unique())}
     return pairs.sort_by("row")["position"] if len(sizes) == 1 else None
+
+
+def has_duplicates(columns: pa.Table) -> bool:
+    """Returns whether two rows are equal in all their columns that are not lists or structs."""
+    flat = columns.select([field.name for field in columns.schema if not pa.types.is_nested(field.type)])
+    if not flat.num_columns:
+        return bool(columns.num_rows > 1)
+    codes = _encode_values(flat)
+    return bool(codes.group_by(codes.column_names).aggregate([]).num_rows < columns.num_rows)
+
+
+def _encode_values(table: pa.Table) -> pa.Table:
+    """Numbers the distinct values of each column, including null, which a join would not match."""
+    codes = {}
+    for at, column in enumerate(table.columns):
+        values = column.cast(column.type.value_type) if pa.types.is_dictionary(column.type) else column
+        codes[f"key{at}"] = pc.index_in(values, value_set=values.unique())
+    return pa.table(codes)
 
 
 def stream(table: pa.Table) -> Callable[[IO[bytes]], None]:

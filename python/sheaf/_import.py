@@ -87,7 +87,9 @@ def _build_command(
 def _apply_sample(source: ModelSource, rows: Any, metadata: dict[str, Any]) -> pa.Table:
     """Completes the metadata from the user's rows, and returns the first of them under the model's column names."""
     is_pandas = hasattr(rows, "iloc")
-    table = to_table(rows.iloc[:_SAMPLE_ROWS].reset_index(drop=True) if is_pandas else rows).slice(0, _SAMPLE_ROWS)
+    head = rows.iloc[:_SAMPLE_ROWS].reset_index(drop=True) if is_pandas else rows
+    # The conversion makes a sparse matrix dense, so it must get only the sample.
+    table = to_table(head.tocsr()[:_SAMPLE_ROWS] if hasattr(head, "tocsr") else head).slice(0, _SAMPLE_ROWS)
     if not is_frame(rows) and table.num_columns == source.width:
         table = table.rename_columns(metadata["columns"] or source.names or table.column_names)
     columns = metadata["columns"] = metadata["columns"] or source.match_columns(table.column_names)

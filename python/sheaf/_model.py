@@ -6,6 +6,7 @@ import os
 import shutil
 import tempfile
 import threading
+import warnings
 import weakref
 from functools import cached_property
 from pathlib import Path
@@ -16,8 +17,8 @@ import pyarrow.compute as pc
 
 from ._artifact import read_artifact
 from ._cluster import store
-from ._frames import is_pandas, is_place, like, match_keys, read_stream, stream, to_table
-from ._program import call, call_json
+from ._frames import has_duplicates, is_frame, is_pandas, is_place, like, match_keys, read_stream, stream, to_table
+from ._program import Broken, call, call_json
 from ._results import Facts, save_page
 
 
@@ -82,16 +83,34 @@ class Model:
 
         `explain` adds what each feature contributes to a score, or the largest `explain` contributions.
         """
-        options = self._options(explain, keep)
-        if tables:
-            if rows is not None:
-                raise TypeError("give one frame, or tables by their names")
-            return self._of_tables(tables, options, keep or [])
-        if rows is None:
+        if tables and rows is not None:
+            raise TypeError("give one frame, or tables by their names")
+        if not tables and rows is None:
             raise TypeError("give the rows to score")
-        name = None if prepared else self._table()
-        scored = self._pass(self._to_table(rows, name), name, options)
-        return like(rows, self._without_keys(scored, keep or []))
+        version, options = self._current_version(), self._options(explain, keep)
+        if tables:
+            return version._of_tables(tables, options, keep or [])
+        name = None if prepared else version._table()
+        if name is None and not prepared:
+            version._warn_of_skipped_views()
+        scored = version._pass(version._to_table(rows, name), name, options)
+        return like(rows, version._without_keys(scored, keep or []))
+
+    def _current_version(self) -> Model:
+        """Returns the version that the reference names now, and updates `record` if an alias or `latest` has moved."""
+        is_unpublished = "record" in vars(self) and not self.record.get("name")
+        if self.reference.partition("@")[2].isdigit() or is_unpublished:
+            return self
+        self._clear_cache()
+        if not self.record.get("name"):
+            return self
+        version = Model(f"{self.record['name']}@{self.record['version']}", self.store)
+        vars(version)["record"] = self.record
+        return version
+
+    def _clear_cache(self) -> None:
+        for cached in ("record", "_artifact"):
+            vars(self).pop(cached, None)
 
     def scores(self, rows: pa.Table, explain: bool | int = False, *, margins: bool = False) -> pa.Table:
         """Scores prepared rows, and returns their keys and predictions. `margins` adds the raw scores."""
@@ -135,13 +154,39 @@ class Model:
             return None
         return self._only_table("predict({tables}), or predict(rows, prepared=True)")
 
+    def _warn_of_skipped_views(self) -> None:
+        """Warns if a frame is taken as the rows of a view, although the rows of a table would also be accepted."""
+        tables = (self.record.get("job") or {}).get("tables") or []
+        views = [table["name"] for table in tables if table.get("sql") and table["name"] != "split"]
+        if not (views and tables[-1].get("sql")):
+            return
+        inputs = set(dict(self._artifact["pipeline"]["inputs"]))
+        if any(inputs <= {column["name"] for column in one["columns"]} for one in self.record.get("tables") or []):
+            listed = ", ".join(f"{name}=…" for name in self._file_tables)
+            warnings.warn(
+                f"the frame is scored as prepared rows, without the SQL of the view `{views[-1]}`; "
+                f"call predict({listed}) to run it, or pass prepared=True if that is intended",
+                stacklevel=3,
+            )
+
     def _to_table(self, frame: Any, name: str | None) -> pa.Table:
         """Converts a frame for the table `name`. A named index is included if that table had such a column."""
         if name is None:
-            return to_table(frame)
+            width = self._sparse_width() if hasattr(frame, "shape") and not is_frame(frame) else None
+            if width is None:
+                return to_table(frame)
+            from ._inputs import encode_sparse_rows  # It needs NumPy, which the rest of this module does not.
+
+            return encode_sparse_rows(frame, width)
         tables = [table for table in self.record.get("tables") or [] if table["name"] == name]
         known = {column["name"] for table in tables for column in table["columns"]}
         return to_table(frame, f"table {name}", index=known.__contains__)
+
+    def _sparse_width(self) -> int | None:
+        """Returns the number of columns if the model's only input is a sparse matrix, as an estimator passes it."""
+        steps = (self.record.get("job") or {}).get("features") or []
+        step = steps[0]["kind"].get("sparse_vector") if len(steps) == 1 else None
+        return int(step["size"]) if step and step["columns"] == ["x"] else None
 
     def _without_keys(self, scored: pa.Table, keep: list[str]) -> pa.Table:
         """Rows of a frame are known by their order; who wants a column beside them says so."""
@@ -167,12 +212,21 @@ class Model:
             call([*command, "-o", "json", *options])
             files = sorted(str(file) for file in target.rglob("*.parquet"))
             scored = ds.dataset(files).to_table()
-        for name, table in converted.items():
-            positions = match_keys(scored, table, self._key)
+        identifying = list(dict.fromkeys([*self._key, *keep]))
+        # The kept columns may tell rows apart where the key is absent or repeated.
+        attempts = [(name, self._key) for name in converted] + [(name, identifying) for name in converted if keep]
+        for name, columns in attempts:
+            positions = match_keys(scored, converted[name], columns)
             if positions is not None:
                 order = pc.sort_indices(positions)
                 frame = frames[name].iloc[positions.take(order).to_numpy()] if is_pandas(frames[name]) else frames[name]
                 return like(frame, scored.take(order))
+        if frames and has_duplicates(scored.select([name for name in identifying if name in scored.column_names])):
+            warnings.warn(
+                f"the predictions are not in the order of the frames, and several have the same {identifying}; "
+                'name columns that identify a row, as in predict(..., keep=["id"])',
+                stacklevel=3,
+            )
         first = next(iter(frames.values()), None)
         return scored.to_pandas() if is_pandas(first) else like(first, scored)
 
@@ -183,7 +237,14 @@ class Model:
 
     def promote(self, alias: str = "production", *, why: str | None = None) -> Model:
         """Points an alias to this version, and returns the version. Servers that follow the alias switch to it."""
-        return self._move_alias("promote", f"{self._name()}@{self.record['version']}", alias, why)
+        name, version = self._name(), self.record["version"]
+        current = Model(self.reference, self.store).record["version"]
+        if current != version:
+            raise ValueError(
+                f"{self.reference} was version {version} when it was read, but is version {current} now; "
+                f'name the one to promote, as in sheaf.model("{name}@{version}").promote()'
+            )
+        return self._move_alias("promote", f"{name}@{version}", alias, why)
 
     def rollback(self, alias: str | None = None, *, why: str | None = None) -> Model:
         """Moves an alias back, and returns the version that has it afterwards.
@@ -211,8 +272,7 @@ class Model:
         reason = [] if why is None else [f"--why={why}"]
         moved = call_json(["models", command, reference, alias, *reason, "--store", self.store])
         # The reference may be an alias that points elsewhere now.
-        for cached in ("record", "_artifact"):
-            vars(self).pop(cached, None)
+        self._clear_cache()
         return Model(f"{moved['name']}@{moved['version']}", self.store)
 
     def export(self, path: str | os.PathLike[str], format: str | None = None) -> Path:
@@ -247,15 +307,20 @@ class Model:
         """
         if (rows is None) == (not tables):
             raise TypeError("pass either one frame, or tables by their names")
-        tables = tables or {self._only_table("monitor({tables})"): rows}
-        tables = {name: one if is_place(one) else self._to_table(one, name) for name, one in tables.items()}
+        version = self._current_version()
+        tables = tables or {version._only_table("monitor({tables})"): rows}
+        tables = {name: one if is_place(one) else version._to_table(one, name) for name, one in tables.items()}
         with tempfile.TemporaryDirectory(prefix="sheaf-monitor-") as folder:
             options = _table_options(tables, Path(folder))
             if labels is not None:
                 options.append(f"--labels={_place(labels, Path(folder) / 'late-labels.parquet')}")
             if report is not None:
                 options.append(f"--report={os.fspath(report)}")
-            return Facts(call_json(["monitor", self.reference, *options, "--store", self.store, "--quiet"]))
+            try:
+                return Facts(call_json(["monitor", version.reference, *options, "--store", self.store, "--quiet"]))
+            except Broken as error:
+                error.result = error.result and Facts(error.result)
+                raise
 
     def observations(self, limit: int = 100) -> list[dict[str, Any]]:
         """Returns the most recent observations that monitoring has stored for this model."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import tempfile
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -13,7 +14,7 @@ from ._cluster import store
 from ._frames import is_place, to_table
 from ._import import import_model
 from ._model import Model
-from ._program import call, call_json
+from ._program import NotFound, call, call_json
 
 __all__ = ["Comparison", "compare", "import_model"]
 
@@ -56,6 +57,9 @@ def compare(
         raise TypeError("give prepared rows, or tables by their names")
     references = [model.reference if isinstance(model, Model) else model for model in models]
     place = next((model.store for model in models if isinstance(model, Model)), None) or store()
+    for model in models:
+        if isinstance(model, Model):
+            _check_in_store(model, place)
     with tempfile.TemporaryDirectory(prefix="sheaf-compare-") as folder:
         given = {"--input": rows} if rows is not None else {f"--table={name}": table for name, table in tables.items()}
         arguments = [f"{option}={_placed(table, Path(folder))}" for option, table in given.items()]
@@ -64,6 +68,19 @@ def compare(
         command = ["models", "compare", *references, *arguments, "--store", place]
         facts = call_json(command)
         return Comparison(facts, call(command).decode())
+
+
+def _check_in_store(model: Model, place: str) -> None:
+    """Raises an error unless the reference of a model names the same model in the store `place`."""
+    if model.store == place:
+        return
+    with contextlib.suppress(NotFound):
+        if Model(model.reference, place).record["sha256"] == model.record["sha256"]:
+            return
+    raise ValueError(
+        f"{model!r} is not in the same store as the first model, as happens after unpickling; "
+        'add each model to the registry with publish("NAME"), and compare what that returns'
+    )
 
 
 def _placed(table: Any, folder: Path) -> str:

@@ -11,6 +11,7 @@ import tempfile
 import tracemalloc
 import unittest
 from pathlib import Path
+from unittest import mock
 
 import lightgbm
 import numpy as np
@@ -27,7 +28,7 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 from test_sheaf import Case
 
-from sheaf import estimators
+from sheaf import _inputs, estimators
 
 
 class Estimators(Case):
@@ -156,6 +157,7 @@ class Inputs(Case):
         theirs.fit(rows.astype(np.float64), target)
         np.testing.assert_allclose(probabilities, theirs.predict_proba(rows), atol=1e-5)
         np.testing.assert_allclose(ours.coef_, theirs.coef_[0], atol=1e-5)
+        np.testing.assert_allclose(ours.model_.predict(rows)["probability"], theirs.predict_proba(rows)[:, 1], 0, 1e-5)
         with self.assertRaisesRegex(ValueError, "50000 sparse columns, but only linear models"):
             estimators.RandomForestClassifier().fit(rows, target)
 
@@ -168,6 +170,20 @@ class Inputs(Case):
             fitted = estimator.fit(sparse.csc_matrix(dense), target)
             np.testing.assert_allclose(fitted.predict(sparse.csr_array(dense)), expected, atol=1e-6)
             np.testing.assert_allclose(fitted.predict(dense), expected, atol=1e-6)
+
+    def test_the_blocks_of_a_matrix_do_not_change_the_model(self) -> None:
+        random = np.random.default_rng(10)
+        dense = random.poisson(0.5, (200, 5)).astype(float)
+        target = dense @ random.normal(size=5) + random.normal(size=200)
+
+        def fit(rows, **params):
+            boosted = estimators.GradientBoostingRegressor(trees=2, subsample=0.7, **params)
+            return boosted.fit(rows, target).model_.record["sha256"]
+
+        whole = fit(dense)
+        with mock.patch.object(_inputs, "_BLOCK_CELLS", 80):
+            self.assertEqual(fit(sparse.csr_array(dense)), whole)
+            self.assertEqual(fit(sparse.csr_array(dense), early_stopping=True), fit(dense, early_stopping=True))
 
     def test_categories_as_in_lightgbm(self) -> None:
         random = np.random.default_rng(7)
@@ -206,6 +222,15 @@ class Parameters(Case):
         self.assertLess(ours.set_params(early_stopping=True).fit(*train).n_iter_, 60)
         with self.assertRaisesRegex(ValueError, "eval_set has the class 2"):
             estimators.MLPClassifier().fit(rows[:2], [0, 1], eval_set=(rows[:2], [1, 2]))
+
+    def test_the_rows_that_early_stopping_holds_out_depend_only_on_the_seed(self) -> None:
+        rows, codes = blobs(2)
+        boosted = estimators.GradientBoostingClassifier(trees=2, early_stopping=True)
+        first, again, other = (
+            boosted.set_params(random_state=seed).fit(rows, codes).model_.record["sha256"] for seed in (1, 1, 2)
+        )
+        self.assertEqual(first, again)
+        self.assertNotEqual(first, other)
 
     def test_aliases(self) -> None:
         rows, codes = blobs(2)

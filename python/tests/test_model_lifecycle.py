@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import unittest
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from scipy import stats
 from test_sheaf import Case
 
 import sheaf
-from sheaf.estimators import LogisticRegression
+from sheaf.estimators import LinearRegression, LogisticRegression
 
 
 def rents(seed: int, shift: float = 0.0) -> pd.DataFrame:
@@ -55,8 +56,8 @@ class Lifecycle(Case):
         (table,) = session.get_inputs()
         rows = new[["area"]].to_numpy(np.float64 if "double" in table.type else np.float32)
         np.testing.assert_allclose(session.run(None, {table.name: rows})[0].ravel(), slope * new.area + intercept, 1e-5)
-        copy = sheaf.import_model(model.export("rents.sheaf"), "copy")
-        self.assertEqual(copy.record["sha256"], model.record["sha256"])
+        imported = sheaf.import_model(model.export("rents.sheaf"), "copy")
+        self.assertEqual(imported.record["sha256"], model.record["sha256"])
         for write, file in ((model.card, "card.html"), (self.runs[0].report, "report.html")):
             page = write(file)
             self.assertEqual(page, Path(file).read_text(encoding="utf-8"))
@@ -73,8 +74,33 @@ class Lifecycle(Case):
         with self.assertRaisesRegex(sheaf.Broken, "area") as caught:
             model.monitor(flats=shifted)
         distance = stats.ks_2samp(rents(1).area, shifted.area).statistic
-        self.assertAlmostEqual(caught.exception.result["monitor"]["figures"]["area"]["ks"], distance, places=6)
+        self.assertAlmostEqual(caught.exception.result.monitor.figures.area.ks, distance, places=6)
         self.assertEqual(len(model.observations()), 2)
+
+    def test_a_reference_that_has_moved(self) -> None:
+        def train(**sections) -> None:
+            tables, train = {"flats": rents(1)[["area", "rent"]]}, {"algorithm": "linear_regression", "target": "rent"}
+            sheaf.Job(name="moving", tables=tables, train=train, publish={}, **sections).run(quiet=True)
+
+        train()
+        latest, new = sheaf.model("moving@latest"), rents(6)
+        train(prepare="SELECT ln(area) AS area, rent FROM flats")
+        with self.assertRaisesRegex(ValueError, "was version 1 when it was read, but is version 2 now"):
+            latest.promote()
+        expected = np.polyval(np.polyfit(np.log(rents(1).area), rents(1).rent, 1), np.log(new.area))
+        np.testing.assert_allclose(latest.predict(new)["prediction"], expected, rtol=1e-7)
+        self.assertEqual(latest.promote().reference, "moving@2")
+
+    def test_unpickled_models_are_not_mistaken_for_each_other(self) -> None:
+        rows = rents(7)
+        models = [copy.deepcopy(LinearRegression(l2=l2).fit(rows[["area"]], rows.rent)).model_ for l2 in (0, 5)]
+        labelled = rows[["area"]].assign(target=rows.rent)
+        with self.assertRaisesRegex(ValueError, "not in the same store"):
+            sheaf.compare(models, labelled)
+        metrics = sheaf.compare([model.publish("unpickled") for model in models], labelled).metrics
+        errors = np.polyval(np.polyfit(rows.area, rows.rent, 1), rows.area) - rows.rent
+        self.assertAlmostEqual(metrics["unpickled@1"]["rmse"], np.sqrt(np.mean(errors**2)), places=4)
+        self.assertGreater(metrics["unpickled@2"]["rmse"], 2 * metrics["unpickled@1"]["rmse"])
 
     def test_a_published_estimator_predicts_its_labels(self) -> None:
         rows = rents(5)[["area"]]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import unittest
+import warnings
 
 import numpy as np
 import pandas as pd
@@ -122,6 +123,27 @@ class PredictionOrder(Case):
         np.testing.assert_allclose(scored["prediction"], linear(model, x=new.x, size=size), atol=1e-9)
         with self.assertRaisesRegex(ValueError, "no `columns.key`"):
             fit(tables, prepare=query).predict(shops=shops, t=new)
+
+    def test_named_tables_with_a_missing_or_repeated_key(self) -> None:
+        query, new = "SELECT id, day, x, avg(x) OVER (PARTITION BY shop) AS f, y FROM t", sales(7)
+        keyed = fit({"t": sales(1)}, {"key": "id", "ignore": ["day"]}, prepare=query)
+        keyless = fit({"t": sales(1)}, {"ignore": ["id", "day"]}, prepare=query)
+        repeated = new.assign(id=new.shop)
+        cases = [(keyed, new.assign(id=new.id.astype("Int64").mask(new.id == 3)), None)]
+        for model, frame, keep in [*cases, (keyed, repeated, ["day"]), (keyless, new, ["id"])]:
+            scored = model.predict(t=frame, keep=keep)
+            self.assertTrue(scored.index.equals(new.index))
+            np.testing.assert_allclose(scored["prediction"], linear(model, x=new.x, f=shop_mean(new)), atol=1e-9)
+        with self.assertWarnsRegex(UserWarning, r"not in the order of the frames.*\['id'\]"):
+            keyed.predict(t=repeated)
+
+    def test_a_frame_that_skips_a_view_of_several_tables_warns(self) -> None:
+        view = {"sql": "SELECT 10 * x AS x, y FROM t WHERE shop IN (SELECT shop FROM shops)"}
+        model, new = fit({"shops": pd.DataFrame({"shop": [0, 1]}), "t": sales(1), "v": view}), sales(8)
+        with self.assertWarnsRegex(UserWarning, "without the SQL of the view `v`"):
+            model.predict(new)
+        with warnings.catch_warnings(action="error", category=UserWarning):
+            np.testing.assert_allclose(model.predict(new, prepared=True)["prediction"], linear(model, x=new.x))
 
 
 if __name__ == "__main__":
