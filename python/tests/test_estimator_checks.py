@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+import io
 import unittest
+from unittest import mock
 
-from sklearn.utils.estimator_checks import check_estimator
+import pyarrow as pa
+from sklearn.utils.estimator_checks import estimator_checks_generator
 from test_sheaf import Case
 
-from sheaf import estimators
+from sheaf import Model, estimators
+from sheaf._estimator import Estimator
 
 WEIGHTS_AS_REPEATS = {"check_sample_weight_equivalence_on_dense_data", "check_sample_weight_equivalence_on_sparse_data"}
 
@@ -26,15 +31,67 @@ EXCEPTIONS = {
 
 DEFAULT_TIER = "KMeans"
 
+# These checks repeat a fit or a prediction in order to compare the results, so every call must reach the program.
+REPEATING = {
+    "check_clustering",
+    "check_estimators_pickle",
+    "check_fit_idempotent",
+    "check_outliers_fit_predict",
+    "check_pipeline_consistency",
+}
+
+
+def serialize(table: pa.Table) -> bytes:
+    sink = io.BytesIO()
+    with pa.ipc.new_stream(sink, table.schema) as writer:
+        writer.write_table(table)
+    return sink.getvalue()
+
+
+@contextlib.contextmanager
+def cached_program(results: dict):
+    """Reuses the program's result for a request that it has answered before, byte for byte.
+
+    Many checks pass the same values in different containers, such as twenty kinds of sparse matrix. All validation and
+    conversion in Python still runs for each of them.
+    """
+    run, scores = Estimator._run, Model.scores
+
+    def cached_run(estimator, blocks, sections):
+        blocks = list(blocks)
+        request = (*map(serialize, blocks), repr(sections))
+        if request not in results:
+            results[request] = run(estimator, iter(blocks), sections)
+        return results[request]
+
+    def cached_scores(model, rows, **options):
+        request = (model.store, model.reference, serialize(rows), repr(options))
+        if request not in results:
+            results[request] = scores(model, rows, **options)
+        return results[request]
+
+    with mock.patch.object(Estimator, "_run", cached_run), mock.patch.object(Model, "scores", cached_scores):
+        yield
+
 
 class CheckCase(Case):
     def check(self, name: str) -> None:
         estimator = getattr(estimators, name)()
         if "trees" in estimator.get_params():
             estimator.set_params(trees=10)
-        results = check_estimator(estimator, on_fail=None, on_skip=None)
-        self.assertGreater(sum(result["status"] == "passed" for result in results), 40)
-        failed = {result["check_name"]: result["exception"] for result in results if result["status"] == "failed"}
+        results, passed, failed = {}, 0, {}
+        # `check_estimator` runs the checks of this generator in the same way.
+        for instance, check in estimator_checks_generator(estimator, mark=None):
+            check_name = check.func.__name__
+            try:
+                with contextlib.nullcontext() if check_name in REPEATING else cached_program(results):
+                    check(instance)
+                passed += 1
+            except unittest.SkipTest:
+                pass  # The check needs an optional package or setting, such as the array API.
+            except Exception as error:
+                failed[check_name] = error
+        self.assertGreater(passed, 40)
         self.assertLessEqual(set(failed), EXCEPTIONS.get(name, set()), failed)
 
 
