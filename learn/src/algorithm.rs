@@ -4,6 +4,7 @@
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::shard::EncodedShard;
+use crate::spill::{SectionReader, StateSection};
 
 /// What can cross a process boundary. Encoded with postcard: deterministic, floats by their bits.
 pub trait Wire: Serialize + DeserializeOwned + Send + Sync + 'static {}
@@ -146,6 +147,15 @@ pub trait Algorithm: Send + Sync + 'static {
     /// Bytes that a local holds on the heap, about.
     fn local_bytes(&self, _local: &Self::Local) -> usize {
         0
+    }
+    /// Returns the sections in which a worker spills a local that does not fit in memory. With `None`, the worker drops
+    /// the local instead and `advance` recomputes it.
+    fn save_local<'l>(&self, _local: &'l Self::Local) -> Option<Vec<StateSection<'l>>> {
+        None
+    }
+    /// Restores a local from the sections of [`Algorithm::save_local`].
+    fn load_local(&self, _sections: &mut SectionReader<'_>) -> Result<Self::Local, LearnError> {
+        Ok(Self::Local::default())
     }
     /// Pure: asked twice gives the same bytes. `None` when the shard has no row of interest.
     fn partial(

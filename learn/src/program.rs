@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::algorithm::{Algorithm, Exchange, LearnError, Merge, Progress, Report, Wire};
 use crate::shard::{EncodedShard, Schema};
+use crate::spill::{SectionReader, SectionSource, StateSection};
 
 /// A program by name, with parameters and the schema of the shards it will read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -176,6 +177,14 @@ pub trait Step: Send + Sync {
     fn reads_columns(&self, local: &Local) -> bool;
     /// Bytes that `local` holds, about.
     fn local_bytes(&self, local: &Local) -> usize;
+    /// Returns the sections in which `local` is spilled, or `None` if it is recomputed instead.
+    fn save_local<'l>(&self, _local: &'l Local) -> Option<Vec<StateSection<'l>>> {
+        None
+    }
+    /// Restores a local from the sections of [`Step::save_local`].
+    fn load_local(&self, _source: &mut dyn SectionSource) -> Result<Local, LearnError> {
+        Err(foreign("spilled state"))
+    }
     /// Bytes of a total, about; 0 where they are few.
     fn sum_bytes(&self) -> usize;
 }
@@ -232,6 +241,14 @@ impl<A: Algorithm> Step for ErasedStep<'_, A> {
 
     fn local_bytes(&self, local: &Local) -> usize {
         local.downcast_ref::<A::Local>().map_or(0, |local| self.algorithm.local_bytes(local))
+    }
+
+    fn save_local<'l>(&self, local: &'l Local) -> Option<Vec<StateSection<'l>>> {
+        self.algorithm.save_local(local.downcast_ref::<A::Local>()?)
+    }
+
+    fn load_local(&self, source: &mut dyn SectionSource) -> Result<Local, LearnError> {
+        Ok(Box::new(self.algorithm.load_local(&mut SectionReader::new(source))?))
     }
 
     fn sum_bytes(&self) -> usize {

@@ -15,6 +15,7 @@ use sheaf_runtime::memory::{Grant, MemoryBudget};
 
 use crate::parts::Values;
 use crate::spill::{self, Spilled};
+use crate::state_file::StateFolder;
 
 /// Names a part of a view of a dataset.
 pub type PartKey = Arc<str>;
@@ -29,6 +30,7 @@ struct Inner {
     budget: MemoryBudget,
     spill: PathBuf,
     next_file: AtomicU64,
+    states: Arc<StateFolder>,
     parts: Mutex<BTreeMap<PartKey, Part>>,
 }
 
@@ -136,7 +138,13 @@ pub struct Found {
 impl ShardCache {
     /// An empty cache that spills below `spill` (an existing folder of this process alone).
     pub fn new(budget: MemoryBudget, spill: &Path) -> Self {
-        Self { inner: Arc::new(Inner { budget, spill: spill.to_owned(), next_file: AtomicU64::new(0), parts: Mutex::default() }) }
+        let (states, spill) = (Arc::new(StateFolder::new(spill)), spill.to_owned());
+        Self { inner: Arc::new(Inner { budget, spill, next_file: AtomicU64::new(0), states, parts: Mutex::default() }) }
+    }
+
+    /// Returns the folder for spilled per-shard state.
+    pub(crate) fn state_folder(&self) -> &Arc<StateFolder> {
+        &self.inner.states
     }
 
     /// The budget that the cache keeps to.
@@ -186,7 +194,11 @@ impl ShardCache {
         let (keys, values): (Vec<PartKey>, Vec<Values>) = made.into_iter().unzip();
         let entries: Vec<Entry> = match self.grants(&bytes) {
             Some(grants) => values.into_iter().zip(grants).map(|(values, _grant)| Entry::Memory { values, _grant }).collect(),
-            None => self.spill(index, &values)?.into_iter().map(Entry::Spilled).collect(),
+            None => {
+                // A step cannot run without its encoded shards, but it can recompute spilled state.
+                let retry = |fault| if self.inner.states.delete_all() { self.spill(index, &values) } else { Err(fault) };
+                self.spill(index, &values).or_else(retry)?.into_iter().map(Entry::Spilled).collect()
+            }
         };
         let mut parts = self.parts();
         let old: Vec<Option<Entry>> =
@@ -283,8 +295,8 @@ impl ShardCache {
     /// Bytes in memory and on disk.
     pub fn sizes(&self) -> (u64, u64) {
         let spilled = |entry: &Entry| if let Entry::Spilled(spilled) = entry { spilled.bytes() } else { 0 };
-        let on_disk = self.parts().values().flat_map(|part| part.shards.values()).map(spilled).sum();
-        (self.inner.budget.used(), on_disk)
+        let on_disk: u64 = self.parts().values().flat_map(|part| part.shards.values()).map(spilled).sum();
+        (self.inner.budget.used(), on_disk + self.inner.states.bytes())
     }
 
     fn spill(&self, index: u32, values: &[Values]) -> Result<Vec<Spilled>, Fault> {

@@ -11,8 +11,10 @@ pub mod parts;
 pub mod push;
 pub mod queries;
 pub mod session;
+mod shard_state;
 pub mod spill;
 pub mod stage;
+mod state_file;
 mod steps;
 mod sums;
 

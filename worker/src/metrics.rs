@@ -22,6 +22,9 @@ struct Inner {
     joins: Count,
     cache_bytes: Level,
     spilled_bytes: Level,
+    state_written_bytes: Count,
+    state_read_bytes: Count,
+    state_discards: Count,
     budget_bytes: Level,
     budget_used_bytes: Level,
     rows: Count,
@@ -51,7 +54,10 @@ impl Metrics {
             connected: e.level("connected", "1 while the worker is a member of a cluster"),
             joins: e.count("joins", "Times that the worker joined; each after the first is a reconnection"),
             cache_bytes: e.level("cache_bytes", "Encoded shards in memory"),
-            spilled_bytes: e.level("spilled_bytes", "Encoded shards in the spill folder"),
+            spilled_bytes: e.level("spilled_bytes", "Encoded shards and per-shard state in the spill folder"),
+            state_written_bytes: e.count("state_spill_written_bytes", "Bytes of per-shard state written to the spill folder"),
+            state_read_bytes: e.count("state_spill_read_bytes", "Bytes of per-shard state read from the spill folder"),
+            state_discards: e.count("state_discards", "Times that the state of a shard was dropped and must be recomputed"),
             budget_bytes: e.level("memory_budget_bytes", "The budget that --memory sets"),
             budget_used_bytes: e.level("memory_budget_used_bytes", "Bytes of the budget that are granted"),
             rows: e.count("rows", "Rows gone through, over all steps"),
@@ -102,6 +108,27 @@ impl Metrics {
         self.inner.pushes.inc();
         self.inner.blocks.inc_by(blocks as u64);
         self.inner.pushed_bytes.inc_by(bytes as u64);
+    }
+
+    /// Counts bytes of per-shard state that were written to disk.
+    pub(crate) fn state_written(&self, bytes: u64) {
+        self.inner.state_written_bytes.inc_by(bytes);
+    }
+
+    /// Counts bytes of per-shard state that were read from disk.
+    pub(crate) fn state_read(&self, bytes: u64) {
+        self.inner.state_read_bytes.inc_by(bytes);
+    }
+
+    /// Counts a shard whose state could be kept neither in memory nor on disk.
+    pub(crate) fn state_discarded(&self) {
+        self.inner.state_discards.inc();
+    }
+
+    /// Returns the bytes of state that were written and read, and the number of discards.
+    #[cfg(test)]
+    pub(crate) fn state_counts(&self) -> [u64; 3] {
+        [&self.inner.state_written_bytes, &self.inner.state_read_bytes, &self.inner.state_discards].map(Count::get)
     }
 
     /// A shard could not be computed.

@@ -20,9 +20,23 @@ pub struct SpillFile {
     path: PathBuf,
 }
 
+impl SpillFile {
+    /// Creates a new file, which is removed when the returned owner is dropped.
+    pub(crate) fn create(path: &Path) -> std::io::Result<(Self, File)> {
+        let file = File::create_new(path)?;
+        Ok((Self { path: path.to_owned() }, file))
+    }
+
+    /// Returns the path of the file.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
 impl Drop for SpillFile {
     fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_file(&self.path) {
+        // State files may already have been deleted to free disk space.
+        if let Some(error) = std::fs::remove_file(&self.path).err().filter(|e| e.kind() != std::io::ErrorKind::NotFound) {
             tracing::warn!(file = %self.path.display(), %error, "spilled shard not removed");
         }
     }
@@ -85,9 +99,9 @@ pub fn write(path: &Path, shard: u32, parts: &[Values]) -> Result<Vec<Spilled>, 
         let help = "make room there, or give the worker another --spill folder or more --memory";
         Fault { own: true, ..retry(format!("spill {bytes} bytes of shard {shard} to {folder}: {e}; {help}")) }
     };
-    let file = File::create_new(path).map_err(failed)?;
+    let (owner, file) = SpillFile::create(path).map_err(failed)?;
     // From here on the file goes with its last owner.
-    let owner = Arc::new(SpillFile { path: path.to_owned() });
+    let owner = Arc::new(owner);
     let mut writer = Writer { file: BufWriter::with_capacity(1 << 20, file), hash: Xxh3::new(), bytes: 0 };
     let mut out = Vec::new();
     let mut offset = 0;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
 use crate::cache::{InUse, Needed, PartKey, ShardCache};
 use crate::leaves::{Merged, merged};
 use crate::parts::put_together;
+use crate::shard_state::{ShardStates, StateContext};
 use crate::stage::{Bench, ShardFault, nanos, retryable};
 use crate::sums::{Room, Summed, sums};
 
@@ -55,7 +56,7 @@ pub(crate) struct Steps {
     program: Box<dyn Program>,
     /// Decoded once for all steps. A step that was given up may still read them: whoever adds some waits for it.
     chapters: Arc<RwLock<Kept>>,
-    locals: Mutex<BTreeMap<u32, (Local, Grant)>>,
+    locals: ShardStates,
     /// What makes the parts at these positions.
     encoders: Mutex<BTreeMap<Vec<usize>, Arc<OnceCell<Encoder>>>>,
 }
@@ -109,7 +110,7 @@ impl Steps {
             keys,
             program,
             chapters: Arc::new(RwLock::new(kept)),
-            locals: Mutex::default(),
+            locals: ShardStates::default(),
             encoders: Mutex::default(),
         })
     }
@@ -134,7 +135,7 @@ impl Steps {
 
     /// Forgets what was kept per shard.
     pub(crate) fn forget(&self) {
-        self.locals().clear();
+        self.locals.clear();
     }
 
     /// How many chapters there are.
@@ -161,10 +162,6 @@ impl Steps {
     /// Says that a step is about to read shards.
     pub(crate) fn needs(&self, ranges: &[Range<u32>]) -> Needed {
         self.in_use.needs(ranges)
-    }
-
-    fn locals(&self) -> MutexGuard<'_, BTreeMap<u32, (Local, Grant)>> {
-        self.locals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A shard from the cache; what was on disk counts as long as the grant lives.
@@ -214,9 +211,8 @@ impl Steps {
     fn forget_some(&self, message: &[u8]) {
         let salt = canonical::hash_bytes(message);
         let chosen = |shard: u32| canonical::hash_bytes(format!("{salt}{shard}").as_bytes()).as_bytes()[0].is_multiple_of(3);
-        let shards: Vec<u32> = self.locals().keys().copied().filter(|s| chosen(*s)).collect();
-        for shard in shards {
-            self.locals().remove(&shard);
+        for shard in self.locals.shards().into_iter().filter(|s| chosen(*s)) {
+            self.locals.remove(shard);
             self.in_use.forget(shard);
         }
     }
@@ -273,34 +269,13 @@ impl Round<'_> {
         shard: u32,
         with: impl FnOnce(&EncodedShard, &mut Local) -> Result<T, Fault>,
     ) -> Result<(T, u64), ShardFault> {
-        let at = |fault: Fault| ShardFault { shard, fault };
-        let (mut local, room) = match self.steps.locals().remove(&shard) {
-            Some((local, grant)) => (local, Some(grant)),
-            None => (self.steps.program.local(), None),
-        };
-        let columns = self.bench.paranoid || self.step.reads_columns(&local);
-        let (encoded, reading) = self.steps.shard(&self.bench.cache, shard, columns).map_err(at)?;
-        let value = with(&encoded, &mut local).map_err(at)?;
-        let rows = encoded.rows as u64;
-        drop((encoded, reading));
-        // What does not fit is made again.
-        if let Some(grant) = self.room(shard, &local, room).map_err(at)? {
-            self.steps.locals().insert(shard, (local, grant));
-        }
-        Ok((value, rows))
-    }
-
-    /// Memory for a local. One that stands for the shard's columns takes their place: they go to disk.
-    fn room(&self, shard: u32, local: &Local, held: Option<Grant>) -> Result<Option<Grant>, Fault> {
-        let bytes = self.step.local_bytes(local) as u64;
-        if held.as_ref().is_some_and(|grant| grant.bytes() == bytes) {
-            return Ok(held);
-        }
-        drop(held);
-        let spare = self.bench.cache.budget().spare(bytes);
-        if spare.is_some() || self.step.reads_columns(local) {
-            return Ok(spare);
-        }
-        self.bench.cache.displace(&self.steps.columns, shard, bytes)
+        let Self { steps, bench, step } = *self;
+        let (program, columns) = (steps.program.as_ref(), steps.columns.as_slice());
+        let context = StateContext { program, step, columns, cache: &bench.cache, metrics: &bench.metrics };
+        let result = steps.locals.update(&context, shard, |local| {
+            let (encoded, _reading) = steps.shard(&bench.cache, shard, bench.paranoid || step.reads_columns(local))?;
+            Ok((with(&encoded, local)?, encoded.rows as u64))
+        });
+        result.map_err(|fault| ShardFault { shard, fault })
     }
 }

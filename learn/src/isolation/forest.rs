@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::algorithm::{Algorithm, Exchange, LearnError, Merge, Progress, Report, keep_least, merge_into};
 use crate::model::{Model, Task};
 use crate::shard::{EncodedShard, Schema, Segment};
+use crate::spill::{SectionReader, StateSection};
 use crate::trees::model::TreeModel;
 use crate::trees::objective::Link;
 use crate::trees::survey::check_shape;
@@ -251,6 +252,14 @@ impl Algorithm for IsolationForest {
 
     fn local_bytes(&self, local: &Scores) -> usize {
         local.0.as_ref().map_or(0, |scores| scores.len() * size_of::<f64>())
+    }
+
+    fn save_local<'l>(&self, local: &'l Scores) -> Option<Vec<StateSection<'l>>> {
+        Some(vec![StateSection::constant(local.0.as_deref()?)])
+    }
+
+    fn load_local(&self, sections: &mut SectionReader<'_>) -> Result<Scores, LearnError> {
+        Ok(Scores(Some(sections.array()?)))
     }
 
     fn partial(&self, message: &Message, chapters: &[TreeModel], shard: &EncodedShard, local: &Scores) -> Option<Partial> {

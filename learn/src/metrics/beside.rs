@@ -6,6 +6,7 @@ use super::MetricsOutput;
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
 use crate::program::{Erased, Program};
 use crate::shard::EncodedShard;
+use crate::spill::{SectionReader, StateSection};
 use crate::statistics::SinglePass;
 use crate::statistics::predictions::{Predicted, Predictions};
 
@@ -80,6 +81,14 @@ impl<A: Algorithm<Output = MetricsOutput>> Algorithm for Beside<A> {
 
     fn local_bytes(&self, local: &A::Local) -> usize {
         self.measured.local_bytes(local)
+    }
+
+    fn save_local<'l>(&self, local: &'l A::Local) -> Option<Vec<StateSection<'l>>> {
+        self.measured.save_local(local)
+    }
+
+    fn load_local(&self, sections: &mut SectionReader<'_>) -> Result<A::Local, LearnError> {
+        self.measured.load_local(sections)
     }
 
     fn partial(

@@ -22,6 +22,7 @@ use crate::kernels::Level;
 use crate::model::{Model, Task};
 use crate::program::{Program, ProgramSpec};
 use crate::shard::{EncodedShard, Segment};
+use crate::spill::{SectionReader, StateSection};
 use crate::statistics::compensated::Compensated;
 use crate::statistics::predictions::Predictions;
 use crate::statistics::profile::Draw;
@@ -386,6 +387,15 @@ impl Algorithm for Metrics {
 
     fn local_bytes(&self, local: &Scores) -> usize {
         local.0.as_ref().map_or(0, |kept| kept.scores.len() * size_of::<f64>())
+    }
+
+    fn save_local<'l>(&self, local: &'l Scores) -> Option<Vec<StateSection<'l>>> {
+        let kept = local.0.as_ref()?;
+        Some(vec![StateSection::array(&kept.scores), StateSection::header(&kept.first)])
+    }
+
+    fn load_local(&self, sections: &mut SectionReader<'_>) -> Result<Scores, LearnError> {
+        Ok(Scores(Some(Kept { first: sections.header()?, scores: sections.array()? })))
     }
 
     fn partial(&self, message: &Message, _: &[()], shard: &EncodedShard, local: &Scores) -> Option<Partial> {

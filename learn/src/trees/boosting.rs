@@ -8,6 +8,7 @@ use crate::algorithms::scaling::ClassWeight;
 use crate::kernels::Level;
 use crate::model::Model;
 use crate::shard::{EncodedShard, Schema, Segment};
+use crate::spill::{SectionReader, StateSection};
 
 use super::batch::Batch;
 use super::bins::{Bins, FeatureBins};
@@ -232,6 +233,14 @@ impl Algorithm for Boosting {
 
     fn local_bytes(&self, local: &Local) -> usize {
         local.bytes()
+    }
+
+    fn save_local<'l>(&self, local: &'l Local) -> Option<Vec<StateSection<'l>>> {
+        local.save()
+    }
+
+    fn load_local(&self, sections: &mut SectionReader<'_>) -> Result<Local, LearnError> {
+        Local::load(sections)
     }
 
     fn sum_bytes(&self, message: &Message) -> usize {

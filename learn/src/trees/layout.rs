@@ -1,5 +1,7 @@
 //! Bins of a shard, twice: by rows for histograms, by columns for partitions.
 
+use std::ops::Range;
+
 use crate::algorithm::LearnError;
 use crate::kernels::Level;
 use crate::shard::{EncodedShard, Schema};
@@ -8,6 +10,9 @@ use super::bins::{Bins, bin_column};
 
 /// Features of a word.
 pub const PER_WORD: usize = 8;
+
+/// Rows that are transposed together, so that their output stays in the CPU cache.
+const TILE_ROWS: usize = 512;
 
 /// A line of the cache, so that no row is spread over more lines than it must be.
 #[derive(Debug, Clone, Copy)]
@@ -55,12 +60,19 @@ impl Binned {
                 LearnError::Data(format!("column `{name}` of shard {}: {what}", shard.index))
             })?;
         }
+        Ok(Self::from_columns(rows, features, columns))
+    }
+
+    /// Builds the row-major layout from the column-major one, which is the only one that is spilled.
+    pub(super) fn from_columns(rows: usize, features: usize, columns: Vec<u8>) -> Self {
         let stride = stride(features);
         let mut lines = vec![Line([0; 8]); (rows * stride).div_ceil(8)];
-        for (w, group) in columns.chunks(rows.max(1) * PER_WORD).enumerate() {
-            transpose(group, rows, w, stride, &mut lines);
+        for first in (0..rows).step_by(TILE_ROWS) {
+            for (w, group) in columns.chunks(rows * PER_WORD).enumerate() {
+                transpose(group, rows, first..rows.min(first + TILE_ROWS), w, stride, &mut lines);
+            }
         }
-        Ok(Self { rows, features, stride, lines, columns })
+        Self { rows, features, stride, lines, columns }
     }
 
     /// Number of rows.
@@ -117,16 +129,54 @@ fn stride(features: usize) -> usize {
     if words <= HALF { words.next_power_of_two() } else { words.next_multiple_of(2) }
 }
 
-/// Up to eight columns into word `w` of every row.
-fn transpose(columns: &[u8], rows: usize, w: usize, stride: usize, lines: &mut [Line]) {
-    let columns: Vec<&[u8]> = columns.chunks(rows.max(1)).collect();
-    let turned = (0..columns.len()).fold(0, |word, k| word | u64::from(turn(w * PER_WORD + k)) << (8 * k));
-    for row in 0..rows {
-        let mut word = turned;
-        for (k, column) in columns.iter().enumerate() {
-            word ^= u64::from(column[row]) << (8 * k);
+/// Transposes the rows `tile` of up to eight columns into word `w` of each row.
+fn transpose(columns: &[u8], rows: usize, tile: Range<usize>, w: usize, stride: usize, lines: &mut [Line]) {
+    static ZEROS: [u8; TILE_ROWS] = [0; TILE_ROWS];
+    let count = columns.len() / rows;
+    let turned = (0..count).fold(0, |word, k| word | u64::from(turn(w * PER_WORD + k)) << (8 * k));
+    let column = |k: usize| if k < count { &columns[k * rows..][tile.clone()] } else { &ZEROS[..tile.len()] };
+    let columns: [(&[[u8; 8]], &[u8]); PER_WORD] = std::array::from_fn(|k| column(k).as_chunks());
+    let mut store = |row: usize, word: u64| {
+        let at = (tile.start + row) * stride + w;
+        lines[at / 8].0[at % 8] = word ^ turned;
+    };
+    let blocks = tile.len() / 8;
+    for block in 0..blocks {
+        let words = transpose_bytes(std::array::from_fn(|k| u64::from_le_bytes(columns[k].0[block])));
+        words.into_iter().enumerate().for_each(|(row, word)| store(block * 8 + row, word));
+    }
+    for row in 0..tile.len() % 8 {
+        store(blocks * 8 + row, u64::from_le_bytes(std::array::from_fn(|k| columns[k].1[row])));
+    }
+}
+
+/// Transposes an 8 × 8 matrix of bytes by swapping its off-diagonal blocks of 4 × 4, 2 × 2 and 1 × 1.
+#[inline(always)]
+fn transpose_bytes(mut words: [u64; 8]) -> [u64; 8] {
+    for (size, mask) in [(4, 0x0000_0000_ffff_ffff_u64), (2, 0x0000_ffff_0000_ffff), (1, 0x00ff_00ff_00ff_00ff)] {
+        for pair in 0..4 {
+            let upper = pair / size * 2 * size + pair % size;
+            let swapped = ((words[upper] >> (8 * size)) ^ words[upper + size]) & mask;
+            words[upper] ^= swapped << (8 * size);
+            words[upper + size] ^= swapped;
         }
-        let at = row * stride + w;
-        lines[at / 8].0[at % 8] = word;
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_layouts_hold_the_same_bins() {
+        for (rows, features) in [(0, 3), (1, 1), (7, 8), (8, 9), (TILE_ROWS, 28), (2 * TILE_ROWS + 13, 43), (5, 0)] {
+            let bin = |row: usize, feature: usize| (row * 31 + feature * 101 + row / 7) as u8;
+            let columns = (0..features).flat_map(|feature| (0..rows).map(move |row| bin(row, feature))).collect();
+            let binned = Binned::from_columns(rows, features, columns);
+            for (row, feature) in (0..rows).flat_map(|row| (0..features).map(move |feature| (row, feature))) {
+                assert_eq!(binned.bin(row, feature), bin(row, feature), "row {row}, feature {feature}");
+            }
+        }
     }
 }

@@ -5,6 +5,7 @@ use crate::algorithm::LearnError;
 use crate::kernels::Level;
 use crate::kernels::level::warm;
 use crate::shard::{EncodedShard, Schema, Segment};
+use crate::spill::{SectionReader, StateSection};
 
 use super::boosting::{Begin, Chapter, Part};
 use super::dropout::Dropped;
@@ -84,6 +85,16 @@ impl Local {
     /// Bytes on the heap.
     pub fn bytes(&self) -> usize {
         self.ready.as_ref().map_or(0, Scored::bytes)
+    }
+
+    /// Returns the sections to spill, or `None` before the shard is binned. `fault` is not saved: every step sets it.
+    pub(super) fn save(&self) -> Option<Vec<StateSection<'_>>> {
+        self.ready.as_ref().map(Scored::save)
+    }
+
+    /// Restores the state from the sections of [`Local::save`].
+    pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
+        Ok(Self { ready: Some(Scored::load(sections)?), fault: None })
     }
 
     /// Gradients after `trees` trees.

@@ -33,6 +33,16 @@ impl Partition {
         Self { rows, spans: vec![root] }
     }
 
+    /// Restores a partition from [`Partition::all`] and [`Partition::spans`].
+    pub(super) fn from_parts(rows: Vec<u16>, spans: Vec<Range<u32>>) -> Self {
+        Self { rows, spans }
+    }
+
+    /// Returns the range of every node within [`Partition::all`].
+    pub(super) fn spans(&self) -> &[Range<u32>] {
+        &self.spans
+    }
+
     /// Rows of a node.
     pub fn node(&self, node: usize) -> &[u16] {
         let span = &self.spans[node];

@@ -2,10 +2,13 @@
 
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
 use crate::algorithm::LearnError;
 use crate::kernels::Level;
 use crate::kernels::level::warm;
 use crate::shard::{EncodedShard, Schema, Segment};
+use crate::spill::{SectionReader, StateSection};
 
 use super::bins::Bins;
 use super::boosting::{Begin, Part};
@@ -20,7 +23,7 @@ use super::queries::{NO_QUERY, Rows, query_slopes};
 use super::sieve::Sieve;
 use super::slopes::{Known, Slope, Summary, slopes};
 use super::survey::is_usable;
-use super::work::Bench;
+use super::work::{Bench, BenchHeader};
 
 /// A shard that was binned.
 #[derive(Debug)]
@@ -40,6 +43,18 @@ pub(super) struct Scored {
     pub(super) bench: Bench,
 }
 
+/// The parts of a spilled [`Scored`] that are not arrays.
+#[derive(Serialize, Deserialize)]
+struct ScoredHeader {
+    rows: usize,
+    features: usize,
+    trees: usize,
+    has_earlier: bool,
+    lost_round: Option<usize>,
+    sloped: Option<(usize, Extent)>,
+    bench: BenchHeader,
+}
+
 impl Scored {
     /// Before any tree.
     pub(super) fn new(binned: Binned, context: Context<'_>, shard: &EncodedShard) -> Result<Self, LearnError> {
@@ -56,6 +71,36 @@ impl Scored {
     pub(super) fn bytes(&self) -> usize {
         let more = self.earlier.as_ref().map_or(0, Vec::len) + self.lost.as_ref().map_or(0, |(_, lost)| lost.len());
         self.binned.bytes() + (self.scores.len() + more + self.slopes.len()) * 8 + self.bench.bytes()
+    }
+
+    /// Returns the sections to spill: the bins, which never change, then the arrays that change once per tree, and last
+    /// the row partitions, which change with every split.
+    pub(super) fn save(&self) -> Vec<StateSection<'_>> {
+        let mut sections = vec![StateSection::constant(self.binned.columns())];
+        sections.extend(self.earlier.as_deref().map(StateSection::constant));
+        sections.extend([StateSection::array(&self.scores), StateSection::array(&self.slopes)]);
+        sections.extend(self.lost.as_ref().map(|(_, lost)| StateSection::array(lost)));
+        let header = ScoredHeader {
+            rows: self.binned.rows(),
+            features: self.binned.features(),
+            trees: self.trees,
+            has_earlier: self.earlier.is_some(),
+            lost_round: self.lost.as_ref().map(|(round, _)| *round),
+            sloped: self.sloped.clone(),
+            bench: self.bench.save(&mut sections),
+        };
+        sections.push(StateSection::header(&header));
+        sections
+    }
+
+    /// Restores the state from the sections of [`Scored::save`].
+    pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
+        let ScoredHeader { rows, features, trees, has_earlier, lost_round, sloped, bench } = sections.header()?;
+        let binned = Binned::from_columns(rows, features, sections.array()?);
+        let earlier = has_earlier.then(|| sections.array()).transpose()?;
+        let (scores, slopes) = (sections.array()?, sections.array()?);
+        let lost = lost_round.map(|round| sections.array().map(|lost| (round, lost))).transpose()?;
+        Ok(Self { binned, trees, scores, earlier, lost, slopes, sloped, bench: Bench::load(bench, sections)? })
     }
 
     /// A score of a row without the trees that the round under way is grown without.

@@ -1,10 +1,15 @@
 //! The trees under way on a shard: rows of each by node, and the rounded gradients they are grown from.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
+use crate::algorithm::LearnError;
 use crate::kernels::Level;
 use crate::philox::Stream;
 use crate::shard::EncodedShard;
+use crate::spill::{SectionReader, StateSection};
 
 use super::bins::Bins;
 use super::boosting::Part;
@@ -49,7 +54,65 @@ pub(super) struct Bench {
     spare: Vec<Vec<u64>>,
 }
 
+/// The parts of a spilled [`Bench`] that are not arrays.
+#[derive(Serialize, Deserialize)]
+pub(super) struct BenchHeader {
+    /// Whether each output has shared gradients.
+    shared: Vec<bool>,
+    works: Vec<WorkHeader>,
+}
+
+/// The parts of a spilled [`Work`] that are not arrays.
+#[derive(Serialize, Deserialize)]
+struct WorkHeader {
+    tree: usize,
+    splits: usize,
+    spans: Vec<Range<u32>>,
+    /// The output whose shared gradients the tree uses, or `None` if it has its own.
+    shared_output: Option<usize>,
+}
+
 impl Bench {
+    /// Appends the gradients and then the row partitions to the sections to spill. Shared gradients are saved once.
+    pub(super) fn save<'a>(&'a self, sections: &mut Vec<StateSection<'a>>) -> BenchHeader {
+        sections.extend(self.shared.iter().flatten().map(|pairs| StateSection::array(pairs.as_slice())));
+        let mut works = Vec::with_capacity(self.works.len());
+        for work in &self.works {
+            let shared_output = self.shared.iter().position(|pairs| pairs.as_ref().is_some_and(|p| Arc::ptr_eq(p, &work.pairs)));
+            if shared_output.is_none() {
+                sections.push(StateSection::array(work.pairs.as_slice()));
+            }
+            works.push(WorkHeader {
+                tree: work.tree,
+                splits: work.splits,
+                spans: work.partition.spans().to_vec(),
+                shared_output,
+            });
+        }
+        sections.extend(self.works.iter().map(|work| StateSection::array(work.partition.all())));
+        BenchHeader { shared: self.shared.iter().map(Option::is_some).collect(), works }
+    }
+
+    /// Restores the trees from the header and the sections of [`Bench::save`].
+    pub(super) fn load(header: BenchHeader, sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
+        let mut shared: Vec<Option<Arc<Vec<u64>>>> = Vec::with_capacity(header.shared.len());
+        for is_present in header.shared {
+            shared.push(is_present.then(|| sections.array()).transpose()?.map(Arc::new));
+        }
+        let mut gradients = Vec::with_capacity(header.works.len());
+        for work in &header.works {
+            gradients.push(match work.shared_output.and_then(|output| shared.get(output)?.clone()) {
+                Some(pairs) => pairs,
+                None => Arc::new(sections.array()?),
+            });
+        }
+        let mut works = Vec::with_capacity(header.works.len());
+        for (WorkHeader { tree, splits, spans, .. }, pairs) in header.works.into_iter().zip(gradients) {
+            works.push(Work { tree, splits, partition: Partition::from_parts(sections.array()?, spans), pairs });
+        }
+        Ok(Self { works, shared, spare: Vec::new() })
+    }
+
     /// Bytes on the heap.
     pub(super) fn bytes(&self) -> usize {
         let shared: usize = self.shared.iter().flatten().map(|pairs| pairs.len() * 8).sum();

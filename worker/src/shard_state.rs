@@ -1,0 +1,252 @@
+//! The per-shard state that an algorithm keeps between the steps of a stage, such as the bins and scores of trees.
+//!
+//! State stays in memory while the budget allows. The rest is spilled and read back in every step. Each step scans all
+//! shards, so LRU eviction would always evict the shard that is needed next. Resident state is therefore only evicted
+//! after it has missed a whole scan, which happens when its shard moves to another worker.
+//!
+//! State is a cache. If it cannot be written or read back, it is dropped and the algorithm recomputes it.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use sheaf_learn::program::{Local, Program, Step};
+use sheaf_learn::spill::StateSection;
+use sheaf_records::fault::Fault;
+use sheaf_runtime::memory::Grant;
+use tracing::warn;
+
+use crate::cache::{PartKey, ShardCache};
+use crate::metrics::Metrics;
+use crate::state_file::StateFile;
+
+/// A worker repeats each warning at most this often, however many shards and stages it applies to.
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+static SPILL_WARNING: WarningTimer = WarningTimer(Mutex::new(None));
+static DISK_WARNING: WarningTimer = WarningTimer(Mutex::new(None));
+
+/// The time at which a warning was last logged.
+struct WarningTimer(Mutex<Option<Instant>>);
+
+impl WarningTimer {
+    fn is_due(&self) -> bool {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+/// The step that uses the state, and the worker's resources.
+pub(crate) struct StateContext<'a> {
+    pub(crate) program: &'a dyn Program,
+    pub(crate) step: &'a dyn Step,
+    /// The cache keys of the feature columns, which state can replace in memory.
+    pub(crate) columns: &'a [PartKey],
+    pub(crate) cache: &'a ShardCache,
+    pub(crate) metrics: &'a Metrics,
+}
+
+/// The state of all shards of one stage.
+#[derive(Default)]
+pub(crate) struct ShardStates {
+    table: Mutex<StateTable>,
+}
+
+#[derive(Default)]
+struct StateTable {
+    /// An entry is removed while a thread uses it, so no lock is held during computation or I/O.
+    entries: BTreeMap<u32, StateEntry>,
+    /// The shards whose state takes memory, by the time of their last use.
+    resident: BTreeMap<u64, u32>,
+    /// Counts the uses of all shards.
+    clock: u64,
+}
+
+#[derive(Default)]
+struct StateEntry {
+    resident: Option<(Local, Grant)>,
+    /// Outdated while the state is resident, but kept so that a later spill need not write the constant sections again.
+    file: Option<StateFile>,
+    last_use: u64,
+    previous_use: u64,
+}
+
+impl StateTable {
+    fn take(&mut self, shard: u32) -> Option<StateEntry> {
+        let entry = self.entries.remove(&shard)?;
+        self.resident.remove(&entry.last_use);
+        Some(entry)
+    }
+
+    /// Takes the least recently used resident entry, if its last use was before `time`.
+    fn take_idle(&mut self, time: u64) -> Option<(u32, StateEntry)> {
+        let (_, &shard) = self.resident.range(..time).next()?;
+        Some((shard, self.take(shard)?))
+    }
+
+    /// Stores an entry. Returns the one that a cancelled step stored for the same shard in the meantime, if any.
+    fn put(&mut self, shard: u32, entry: StateEntry) -> Option<StateEntry> {
+        let replaced = self.take(shard);
+        if entry.resident.as_ref().is_some_and(|(_, grant)| grant.bytes() > 0) {
+            self.resident.insert(entry.last_use, shard);
+        }
+        self.entries.insert(shard, entry);
+        replaced
+    }
+}
+
+impl ShardStates {
+    /// Calls `update` with the state of a shard, and then keeps the state in memory or on disk.
+    pub(crate) fn update<T>(
+        &self,
+        context: &StateContext<'_>,
+        shard: u32,
+        update: impl FnOnce(&mut Local) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let (entry, now) = {
+            let mut table = self.table();
+            table.clock += 1;
+            (table.take(shard).unwrap_or_default(), table.clock)
+        };
+        let StateEntry { resident, mut file, last_use, previous_use } = entry;
+        let (mut local, held, working) = match resident {
+            Some((local, grant)) => (local, Some(grant), None),
+            None => {
+                let working = file.as_ref().map(|file| context.cache.budget().take(file.saved_bytes()));
+                (context.restore(shard, &mut file), None, working)
+            }
+        };
+        let value = update(&mut local)?;
+        drop(working);
+
+        let bytes = context.step.local_bytes(&local) as u64;
+        let mut grant = held.filter(|grant| grant.bytes() == bytes).or_else(|| context.reserve(shard, &local, bytes));
+        if grant.is_none() {
+            let sections = context.step.save_local(&local);
+            // State that was last used before this shard's second-last use has missed a whole scan.
+            while grant.is_none() && sections.is_some() && self.evict_idle(context, previous_use) {
+                grant = context.reserve(shard, &local, bytes);
+            }
+            if grant.is_none() {
+                file = context.spill(sections, file);
+            }
+        }
+        let resident = grant.map(|grant| (local, grant));
+        self.put(shard, StateEntry { resident, file, last_use: now, previous_use: last_use });
+        Ok(value)
+    }
+
+    /// Returns the shards that have an entry.
+    pub(crate) fn shards(&self) -> Vec<u32> {
+        self.table().entries.keys().copied().collect()
+    }
+
+    /// Drops the state of a shard.
+    pub(crate) fn remove(&self, shard: u32) {
+        let removed = self.table().take(shard);
+        // Files are deleted without the lock.
+        drop(removed);
+    }
+
+    /// Drops the state of all shards.
+    pub(crate) fn clear(&self) {
+        let mut table = self.table();
+        table.resident.clear();
+        let removed = std::mem::take(&mut table.entries);
+        drop(table);
+        drop(removed);
+    }
+
+    /// Spills one resident state that was last used before `time`, and returns whether there was one.
+    fn evict_idle(&self, context: &StateContext<'_>, time: u64) -> bool {
+        let idle = self.table().take_idle(time);
+        let Some((shard, mut entry)) = idle else { return false };
+        if let Some((local, _grant)) = entry.resident.take() {
+            entry.file = context.spill(context.step.save_local(&local), entry.file.take());
+        }
+        self.put(shard, entry);
+        true
+    }
+
+    fn put(&self, shard: u32, entry: StateEntry) {
+        let replaced = self.table().put(shard, entry);
+        drop(replaced);
+    }
+
+    fn table(&self) -> MutexGuard<'_, StateTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl StateContext<'_> {
+    /// Reserves memory for a state. If the state replaces the shard's columns, those are spilled to make room.
+    fn reserve(&self, shard: u32, local: &Local, bytes: u64) -> Option<Grant> {
+        let spare = self.cache.budget().spare(bytes);
+        if spare.is_some() || self.step.reads_columns(local) {
+            return spare;
+        }
+        self.cache.displace(self.columns, shard, bytes).unwrap_or_else(|fault| {
+            self.warn_of_disk(&fault.message);
+            None
+        })
+    }
+
+    /// Reads a state back. Returns an empty state, and deletes the file, if that fails.
+    fn restore(&self, shard: u32, file: &mut Option<StateFile>) -> Local {
+        let Some(saved) = file.take() else { return self.program.local() };
+        let reader = saved.open().map_err(|e| e.to_string());
+        match reader.and_then(|mut reader| self.step.load_local(&mut reader).map_err(|e| e.to_string())) {
+            Ok(local) => {
+                self.metrics.state_read(saved.saved_bytes());
+                *file = Some(saved);
+                local
+            }
+            Err(error) => {
+                self.warn_of_disk(&format_args!("read the state of shard {shard}: {error}"));
+                self.metrics.state_discarded();
+                self.program.local()
+            }
+        }
+    }
+
+    /// Writes a state to its file. Returns `None` if the algorithm does not spill its state or the write fails.
+    fn spill(&self, sections: Option<Vec<StateSection<'_>>>, file: Option<StateFile>) -> Option<StateFile> {
+        let folder = self.cache.state_folder();
+        let save = |sections: Vec<StateSection<'_>>| file.map_or_else(|| folder.create(), Ok)?.save(&sections);
+        match sections.map(save) {
+            Some(Ok((file, written))) => {
+                self.metrics.state_written(written);
+                if SPILL_WARNING.is_due() {
+                    warn!(
+                        folder = %folder.path().display(),
+                        "the job's per-shard state does not fit in memory and is spilled to disk, which is slower; \
+                         raise --memory or add workers"
+                    );
+                }
+                return Some(file);
+            }
+            Some(Err(error)) => self.warn_of_disk(&error),
+            None => {}
+        }
+        self.metrics.state_discarded();
+        None
+    }
+
+    fn warn_of_disk(&self, error: &dyn Display) {
+        if DISK_WARNING.is_due() {
+            warn!(
+                folder = %self.cache.state_folder().path().display(),
+                %error,
+                "cannot use the spill folder for per-shard state, so it is recomputed, which is much slower; \
+                 free disk space, choose another --spill folder or raise --memory"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
