@@ -278,9 +278,10 @@ pub struct RootArgs {
 /// The embedded cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// Memory of each worker process, such as 512MiB; shards that do not fit are spilled to disk
-    #[arg(long, default_value = "1GiB", value_parser = parse_size, value_name = "SIZE")]
-    pub memory: u64,
+    /// Memory of each worker process, such as 512MiB; data that does not fit is spilled to disk [default: 70% of the machine
+    /// or cgroup, divided among the workers]
+    #[arg(long, value_parser = parse_size, value_name = "SIZE")]
+    pub memory: Option<u64>,
     /// Threads of each worker [default: this machine's, shared among the workers]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub threads: Option<u32>,

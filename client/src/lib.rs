@@ -10,6 +10,7 @@ pub mod embedded;
 pub mod failure;
 mod files;
 pub mod generate;
+mod machine_memory;
 mod proposal;
 pub mod render;
 mod report;

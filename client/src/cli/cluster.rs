@@ -129,9 +129,10 @@ pub struct WorkerArgs {
     /// Threads [default: all cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub threads: Option<u32>,
-    /// Memory of the process, such as 512MiB; shards that do not fit are spilled to disk
-    #[arg(long, default_value = "1GiB", value_parser = parse_size, value_name = "SIZE")]
-    pub memory: u64,
+    /// Memory of the process, such as 512MiB; data that does not fit is spilled to disk. Set it if several workers share a
+    /// machine [default: 70% of the machine or cgroup]
+    #[arg(long, value_parser = parse_size, value_name = "SIZE")]
+    pub memory: Option<u64>,
     /// Folder for spilled shards [default: TMPDIR, else /tmp, or /var/tmp where /tmp is in memory]
     #[arg(long, value_name = "DIR")]
     pub spill: Option<PathBuf>,

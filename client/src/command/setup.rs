@@ -14,6 +14,7 @@ use sheaf_records::fault::Fault;
 use crate::cli::{ClusterArgs, FileArgs, StoreArgs};
 use crate::embedded::EmbeddedOptions;
 use crate::failure::{Failure, exit_of};
+use crate::machine_memory::default_worker_memory;
 use crate::render::escape::escape_message;
 
 /// What allows more to a command that reads here.
@@ -211,7 +212,7 @@ pub fn embedded(cluster: &ClusterArgs, workers: u32, store: String, stores: Stor
     EmbeddedOptions {
         workers,
         threads: cluster.threads,
-        memory_bytes: cluster.memory,
+        memory_bytes: cluster.memory.unwrap_or_else(|| default_worker_memory(workers)),
         store,
         stores,
         running_jobs: 1,

@@ -16,13 +16,15 @@ use crate::cli::{ConnectArgs, WorkerArgs};
 use crate::connect::{environment, from_env, place};
 use crate::embedded::STORES_VARIABLE;
 use crate::failure::Failure;
+use crate::machine_memory::default_worker_memory;
 
 /// What allows more to a worker.
 const REMEDY: &str = "this worker has to be started with `--allow` for it, as its coordinator";
 
 /// Runs until it is asked to leave.
 pub fn worker(args: WorkerArgs) -> Result<Exit, Failure> {
-    allocator::settle_for(args.memory);
+    let memory_bytes = args.memory.unwrap_or_else(|| default_worker_memory(1));
+    allocator::settle_for(memory_bytes);
     let name = args.name.clone().unwrap_or_else(machine_name);
     let (join, stores) = match (std::env::var(STORES_VARIABLE), &args.token_file) {
         (Ok(stores), _) => embedded(&args, &stores)?,
@@ -37,7 +39,7 @@ pub fn worker(args: WorkerArgs) -> Result<Exit, Failure> {
     let options = WorkerOptions {
         join,
         threads: args.threads.map_or_else(cores, |threads| threads as usize),
-        memory_bytes: args.memory,
+        memory_bytes,
         spill: args.spill,
         stores,
         paranoid: args.paranoid,
