@@ -78,37 +78,28 @@ pub(crate) fn ids_of(batch: &RecordBatch, query: &str) -> Result<Vec<u128>, Data
     ids(column.ok_or_else(|| DataError::internal(PATH, format!("prepared rows have no column `{query}`")))?)
 }
 
-/// Refuses rows without a query and queries with too many rows. The rows of a query stand side by side; rows without one
-/// hash alike and so stand in one bucket: the count is that of all of them.
-pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128]) -> Result<(), DataError> {
+/// Rejects rows without a query and queries with too many rows.
+///
+/// The rows are sorted by `ids`, and rows without a query share one id. The first query has `earlier_rows` more rows than the
+/// batch holds.
+pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128], earlier_rows: usize) -> Result<(), DataError> {
     let Some(column) = batch.column_by_name(query) else { return Ok(()) };
-    if column.null_count() > 0 {
-        let message = format!("{} rows have no query: `{query}` is null there; remove them in `prepare`", column.null_count());
-        return Err(DataError::input(PATH, message));
-    }
     let mut first = 0;
-    for rows in ids.chunk_by(|a, b| a == b).map(<[u128]>::len) {
+    for length in ids.chunk_by(|a, b| a == b).map(<[u128]>::len) {
+        let rows = if first == 0 { length + earlier_rows } else { length };
+        if column.is_null(first) {
+            let message = format!("{rows} rows have no query: `{query}` is null there; remove them in `prepare`");
+            return Err(DataError::input(PATH, message));
+        }
         if rows > MOST_ROWS {
             let name = text_of(column, first);
             let message =
                 format!("query `{name}` of `{query}` has {rows} rows, more than {MOST_ROWS}: keep the best of them in `prepare`");
             return Err(DataError::input(PATH, message));
         }
-        first += rows;
+        first += length;
     }
     Ok(())
-}
-
-/// Rows of each shard of a bucket: as many whole queries as fit `shard_rows`, one that is longer alone.
-pub(crate) fn shards(ids: &[u128], shard_rows: usize) -> Vec<usize> {
-    let mut out: Vec<usize> = Vec::new();
-    for rows in ids.chunk_by(|a, b| a == b).map(<[u128]>::len) {
-        match out.last_mut() {
-            Some(shard) if *shard + rows <= shard_rows => *shard += rows,
-            _ => out.push(rows),
-        }
-    }
-    out
 }
 
 /// Number in its shard of each row's query: rows that stand side by side and are of one query have one.
@@ -147,13 +138,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_end_between_queries() {
+    fn queries_are_numbered_in_order() {
         let ids = [7, 7, 7, 1, 1, 9, 9, 9, 9, 9, 9, 4];
-        assert_eq!(shards(&ids, 5), [5, 6, 1]);
-        assert_eq!(shards(&ids, 6), [5, 6, 1]);
-        assert_eq!(shards(&ids, 2), [3, 2, 6, 1]);
-        assert_eq!(shards(&ids, 100), [12]);
-        assert_eq!(shards(&[], 5), [0usize; 0]);
         assert_eq!(numbers(&ids), [0, 0, 0, 1, 1, 2, 2, 2, 2, 2, 2, 3]);
     }
 
@@ -163,7 +149,7 @@ mod tests {
             let column: ArrayRef = Arc::new(Int64Array::from(values));
             RecordBatch::try_from_iter_with_nullable([("q", column, true)]).unwrap()
         };
-        let said = |batch: RecordBatch| check_rows(&batch, "q", &ids_of(&batch, "q").unwrap()).map_err(|e| e.to_string());
+        let said = |batch: RecordBatch| check_rows(&batch, "q", &ids_of(&batch, "q").unwrap(), 0).map_err(|e| e.to_string());
         assert_eq!(said(batch(vec![Some(1), Some(1), Some(2)])), Ok(()));
         let nulls = said(batch(vec![None, None, Some(2)])).unwrap_err();
         assert!(nulls.starts_with("columns.query: 2 rows have no query"), "{nulls}");

@@ -4,30 +4,31 @@
 //! content. With a query column, rows stand by the hash of their query first, so that those of a query stand side by side,
 //! and a row group is a shard. File order, row groups and chunks of the input leave no trace.
 
+mod encoder;
+mod sorted;
+
 use std::fs::File;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
-use arrow::datatypes::{DataType, Field, Float32Type, Float64Type, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Float32Type, Float64Type, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use parquet::arrow::ArrowWriter;
-use parquet::basic::Compression;
-use parquet::file::properties::EnabledStatistics;
 use sheaf_job::CsvOptions;
 use sheaf_learn::hash::{self, ValueHasher};
 use tokio::sync::mpsc;
 
+pub use self::encoder::{BucketEncoder, BucketLayout, EncodedFile};
+pub use self::sorted::SortedRows;
 use crate::dataset::{Dataset, Source, Unit};
-use crate::encoding;
 use crate::error::DataError;
 use crate::load::{FileOrigin, Loader, Program};
 use crate::pin::PinnedFile;
-use crate::queries::{self, Placing};
+use crate::queries::Placing;
 use crate::rowid::{self, RowValues};
 use crate::rowwise;
 use crate::stores::Stores;
@@ -36,8 +37,6 @@ use crate::text::Typed;
 
 /// Bytes of the snapshot that one bucket takes.
 const BUCKET_BYTES: u64 = 256 << 20;
-/// Rows of a row group of the sink, as a multiple of the shard size not below it.
-const GROUP_ROWS: usize = 65_536;
 /// Batches that may wait between reading and filling buckets.
 const AHEAD: usize = 4;
 /// Buckets, a power of two, of rows that were expected to fit one and do not.
@@ -107,9 +106,14 @@ pub(crate) async fn materialise_rows(
 async fn write_buckets(dataset: &Dataset, stores: &Stores, area: &str, buckets: Vec<Bucket>) -> Result<Dataset, DataError> {
     let mut written = Written::new(dataset, area);
     for bucket in buckets {
-        let (rows, by, size) = (bucket, Placing::of(dataset), dataset.shard_rows as usize);
-        let sorted = blocking(move || Sorted::new(rows.read()?, &by)?.encode(size, None)).await?;
-        written.add(stores, sorted).await?;
+        let (by, shard_rows) = (Placing::of(dataset), dataset.shard_rows as usize);
+        let encode = move || {
+            let rows = SortedRows::sort(bucket.read()?, &by)?;
+            BucketEncoder::new(BucketLayout { by, shard_rows, whole: None, file_bytes: usize::MAX }, rows.num_rows()).push(rows)
+        };
+        for file in blocking(encode).await? {
+            written.add(stores, file).await?;
+        }
     }
     let result = written.dataset;
     result.check_shards()?;
@@ -342,120 +346,6 @@ pub fn places(batch: &RecordBatch, key: &[String]) -> Result<Vec<u128>, DataErro
     rowid::keyed(batch, &columns)
 }
 
-/// A bucket in canonical order, with row ids.
-pub struct Sorted {
-    batch: RecordBatch,
-    ids: Vec<u128>,
-    /// The query of each row.
-    queries: Option<Vec<u128>>,
-    /// The top bits of the hash that says each row's bucket.
-    tops: Vec<u32>,
-    content: u128,
-}
-
-impl Sorted {
-    /// Puts the rows of a bucket in order.
-    pub fn new(batch: RecordBatch, by: &Placing) -> Result<Self, DataError> {
-        let (key, places) = (&by.key, places(&batch, &by.key)?);
-        let of_queries = by.query.as_ref().map(|_| by.buckets(&batch)).transpose()?;
-        let (tops, order): (Vec<u32>, Vec<u32>) =
-            order(&batch, of_queries.as_ref().unwrap_or(&places), &places)?.into_iter().unzip();
-        let order = UInt32Array::from(order);
-        let sorted = take_record_batch(&batch, &order).map_err(failed)?;
-        let queries = by.query.as_ref().map(|query| queries::ids_of(&sorted, query)).transpose()?;
-        if let (Some(query), Some(ids)) = (&by.query, &queries) {
-            queries::check_rows(&sorted, query, ids)?;
-        }
-        let places: Vec<u128> = order.values().iter().map(|row| places[*row as usize]).collect();
-        // Without a key ids are made of the content.
-        let (ids, contents) = if key.is_empty() { (occurrences(&places), Vec::new()) } else { (places, hashes(&sorted)?) };
-        let mut all = ValueHasher::new();
-        contents.iter().chain(&ids).for_each(|h| all.bytes(&h.to_le_bytes()));
-        Ok(Self { batch: sorted, ids, queries, tops, content: all.finish() })
-    }
-
-    /// Parquet bytes in row groups of a whole number of shards; of one where rows of a query stay together. `whole`: these are all rows of a small
-    /// dataset, whose buckets have so many bits. Its row groups are those that the buckets would have, and it is not packed.
-    pub fn encode(self, shard_rows: usize, whole: Option<u32>) -> Result<Encoded, DataError> {
-        let group_rows = GROUP_ROWS.div_ceil(shard_rows) * shard_rows;
-        let bucket = |top: &u32| top.checked_shr(u32::BITS - whole.unwrap_or(0));
-        let (mut groups, mut first) = (Vec::new(), 0);
-        for rows in self.tops.chunk_by(|a, b| bucket(a) == bucket(b)).map(<[u32]>::len) {
-            match &self.queries {
-                None => groups.extend((0..rows).step_by(group_rows).map(|start| group_rows.min(rows - start))),
-                Some(ids) => groups.extend(queries::shards(&ids[first..first + rows], shard_rows)),
-            }
-            first += rows;
-        }
-        let mut fields: Vec<Field> = self.batch.schema().fields().iter().map(|f| f.as_ref().clone()).collect();
-        fields.push(Field::new(rowid::ROW_ID, DataType::FixedSizeBinary(16), false));
-        let schema = Arc::new(Schema::new(fields));
-        let mut columns = self.batch.columns().to_vec();
-        columns.push(rowid::store(&self.ids).map_err(failed)?);
-        let batch = RecordBatch::try_new(Arc::clone(&schema), columns).map_err(failed)?;
-        let most = groups.iter().copied().max().unwrap_or(0);
-        let properties = if whole.is_some() { encoding::light(&schema) } else { encoding::properties(&batch, most) };
-        // Rows stand by their hash: no bounds would let a reader skip any, and hashes do not shrink.
-        let properties = properties
-            .set_statistics_enabled(EnabledStatistics::None)
-            .set_column_compression(rowid::ROW_ID.into(), Compression::UNCOMPRESSED)
-            .set_max_row_group_row_count(Some(most.max(group_rows)));
-        let mut writer = ArrowWriter::try_new(Vec::new(), schema, Some(properties.build())).map_err(failed)?;
-        let mut first = 0;
-        for group in &groups {
-            writer.write(&batch.slice(first, *group)).map_err(failed)?;
-            writer.flush().map_err(failed)?;
-            first += group;
-        }
-        let bytes = writer.into_inner().map_err(failed)?;
-        let groups = groups.into_iter().map(|rows| rows as u64).collect();
-        Ok(Encoded { bytes, groups, content: self.content })
-    }
-}
-
-/// Row numbers by the hash that says their bucket, then by that of their place, then by content; each behind the top bits of the first.
-fn order(batch: &RecordBatch, first: &[u128], places: &[u128]) -> Result<Vec<(u32, u32)>, DataError> {
-    let values = RowValues::new(batch.columns())?;
-    let rows = u32::try_from(first.len()).map_err(|_| failed("a bucket has more than 2^32 rows"))?;
-    let mut order: Vec<u64> = first.iter().zip(0..rows).map(|(hash, row)| ((hash >> 96) as u64) << 32 | u64::from(row)).collect();
-    order.sort_unstable();
-    let (mut left, mut right) = (ValueHasher::new(), ValueHasher::new());
-    for alike in order.chunk_by_mut(|a, b| a >> 32 == b >> 32).filter(|alike| alike.len() > 1) {
-        alike.sort_by(|a, b| {
-            let (a, b) = (*a as u32 as usize, *b as u32 as usize);
-            (first[a], places[a]).cmp(&(first[b], places[b])).then_with(|| {
-                left.clear();
-                right.clear();
-                values.append(&mut left, a);
-                values.append(&mut right, b);
-                left.content().cmp(right.content())
-            })
-        });
-    }
-    Ok(order.into_iter().map(|both| ((both >> 32) as u32, both as u32)).collect())
-}
-
-/// Row ids of sorted content hashes: equal rows are told apart by their number.
-fn occurrences(sorted: &[u128]) -> Vec<u128> {
-    let mut ids = Vec::with_capacity(sorted.len());
-    let mut occurrence = 0;
-    for (i, hash) in sorted.iter().enumerate() {
-        occurrence = if i > 0 && sorted[i - 1] == *hash { occurrence + 1 } else { 0 };
-        ids.push(hash::content_row_id(*hash, occurrence));
-    }
-    ids
-}
-
-/// A bucket as it is stored.
-pub struct Encoded {
-    /// The file.
-    pub bytes: Vec<u8>,
-    /// Rows of each row group.
-    pub groups: Vec<u64>,
-    /// Hash of all rows in their order.
-    pub content: u128,
-}
-
 /// The dataset as its files are written.
 pub struct Written {
     /// With the files so far.
@@ -482,15 +372,12 @@ impl Written {
         Self { dataset, area: area.trim_end_matches('/').to_owned() }
     }
 
-    /// Writes a bucket unless an earlier attempt did: the name holds the hash of the rows.
-    async fn add(&mut self, stores: &Stores, bucket: Encoded) -> Result<(), DataError> {
-        if bucket.groups.is_empty() {
-            return Ok(());
-        }
-        let name = format!("part-{:05}-{:032x}.parquet", self.dataset.files.len(), bucket.content);
+    /// Writes a file, unless an earlier attempt wrote the same one.
+    async fn add(&mut self, stores: &Stores, file: EncodedFile) -> Result<(), DataError> {
+        let name = file.name(self.dataset.files.len());
         let location = stores.canonical(&format!("{}/{name}", self.area))?;
-        stores.put_content(&location, bucket.bytes.into()).await?;
-        self.file(PinnedFile::pin(stores, &location, name).await?, &bucket.groups);
+        stores.put_content(&location, file.bytes.into()).await?;
+        self.file(PinnedFile::pin(stores, &location, name).await?, &file.groups);
         Ok(())
     }
 
@@ -507,45 +394,6 @@ impl Written {
         for (group, rows) in groups.iter().copied().enumerate() {
             self.dataset.units.push(Unit { file, group: group as u32, first_row, source_rows: rows, rows });
             first_row += rows;
-        }
-    }
-}
-
-#[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "tests")]
-mod tests {
-    use arrow::array::{BooleanArray, Float64Array, Int64Array};
-    use arrow::compute::filter_record_batch;
-    use bytes::Bytes;
-    use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-
-    use super::*;
-
-    /// The rows of some files with their ids, and the sizes of the row groups.
-    fn read(files: Vec<Encoded>) -> (RecordBatch, Vec<u64>) {
-        let groups = files.iter().flat_map(|file| file.groups.clone()).collect();
-        let rows = |file: Encoded| ParquetRecordBatchReaderBuilder::try_new(Bytes::from(file.bytes)).unwrap().build().unwrap();
-        let batches: Vec<RecordBatch> = files.into_iter().flat_map(rows).map(Result::unwrap).collect();
-        (concat_batches(&batches[0].schema(), &batches).unwrap(), groups)
-    }
-
-    #[test]
-    fn one_file_has_the_rows_and_row_groups_of_all_buckets() {
-        // Some rows are there twice, and some keys.
-        let numbers = || (0..3000i64).map(|n| n % 2900);
-        let all = RecordBatch::try_from_iter([
-            ("id", Arc::new(Int64Array::from_iter_values(numbers().map(|n| n / 2))) as ArrayRef),
-            ("q", Arc::new(Int64Array::from_iter_values(numbers().map(|n| n % 170)))),
-            ("x", Arc::new(Float64Array::from_iter_values(numbers().map(|n| n as f64 / 7.0)))),
-        ])
-        .unwrap();
-        for (key, query) in [(None, None), (Some("id"), None), (None, Some("q")), (Some("id"), Some("q"))] {
-            let by = Placing { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
-            let (hashes, file) =
-                (by.buckets(&all).unwrap(), |rows, whole| Sorted::new(rows, &by).unwrap().encode(50, whole).unwrap());
-            let bucket = |number| hashes.iter().map(|hash| Some(hash >> 125 == number)).collect::<BooleanArray>();
-            let buckets = read((0..8).map(|number| file(filter_record_batch(&all, &bucket(number)).unwrap(), None)).collect());
-            assert_eq!(read(vec![file(all.clone(), Some(3))]), buckets, "{by:?}");
         }
     }
 }

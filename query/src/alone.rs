@@ -13,8 +13,9 @@ use super::Queries;
 use super::bucket::{BucketExec, Buckets};
 use super::config::Tuning;
 use super::notes::Notes;
-use super::prepare::{bits, task_bytes};
+use super::prepare::bits;
 use super::shards::{ShardsExec, Writing};
+use super::task_memory::{MemoryMode, task_bytes};
 
 /// The task has at least so many times the memory that the query reads.
 const ROOM: usize = 8;
@@ -36,7 +37,7 @@ impl Queries {
         let rows = BucketExec::try_new(Arc::clone(&lone.plan), Buckets { by: by.clone(), bits: 0, done: Vec::new() });
         let writing = Writing { area: area.clone(), by, shard_rows: from.shard_rows, whole: Some(bits(from)) };
         let plan = SubmitPlan::Physical(Arc::new(ShardsExec::new(Arc::new(rows.map_err(|e| failure(&e))?), writing)));
-        let session = self.session(planned, &Tuning { partitions: 1, task_bytes, hash_joins: true, copies: None });
+        let session = self.session(planned, &Tuning { partitions: 1, task_bytes, mode: MemoryMode::HashJoins, copies: None });
         // Its end is told with its rows, which only the note knows.
         let begun = |progress: QueryProgress| {
             if progress.stages_done == 0 {

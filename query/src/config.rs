@@ -12,8 +12,9 @@ use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::{optimizer, types};
 
 use super::codec::Codec;
-use super::joins;
 use super::settled::Settled;
+use super::task_memory::{MemoryMode, task_bytes};
+use super::{Member, blocks, joins};
 
 /// Largest message between scheduler, executors and whoever reads results, bytes.
 pub(super) const MAX_MESSAGE_BYTES: usize = 128 << 20;
@@ -34,14 +35,22 @@ const PACKED_BYTES: u64 = 16 << 20;
 /// How a query is run.
 #[derive(Debug, Clone)]
 pub(super) struct Tuning {
-    /// Partitions of exchanges: tasks that can run at the same time.
+    /// The number of shuffle partitions.
     pub(super) partitions: usize,
     /// Memory of one task on the smallest worker, bytes.
     pub(super) task_bytes: usize,
-    /// Whether joins may build hash tables, which cannot spill.
-    pub(super) hash_joins: bool,
+    /// How far the query trades speed for memory.
+    pub(super) mode: MemoryMode,
     /// Folder for copies of exchanged rows; absent: none.
     pub(super) copies: Option<String>,
+}
+
+impl Tuning {
+    /// Returns the settings with which a query is planned first. `partitions` overrides the automatic number.
+    pub(super) fn new(members: &[Member], mode: MemoryMode, partitions: Option<usize>, copies: Option<String>) -> Self {
+        let partitions = partitions.unwrap_or_else(|| blocks::initial_partitions(members, mode));
+        Self { partitions, task_bytes: task_bytes(members), mode, copies }
+    }
 }
 
 /// Settings as every part of the engine has them before those of a query.
@@ -70,7 +79,7 @@ pub(super) fn base() -> SessionConfig {
 
 /// Settings of one query.
 pub(super) fn of(tuning: &Tuning) -> SessionConfig {
-    let hash_joins = tuning.hash_joins && tuning.task_bytes >= AMPLE_BYTES;
+    let hash_joins = tuning.mode == MemoryMode::HashJoins && tuning.task_bytes >= AMPLE_BYTES;
     let broadcast = BROADCAST_BYTES.min(tuning.task_bytes / 16);
     let run_bytes = EXCHANGE_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
     let mut config = base()
@@ -94,6 +103,9 @@ pub(super) fn of(tuning: &Tuning) -> SessionConfig {
     if let Some(settings) = config.options_mut().extensions.get_mut::<QuerySettings>() {
         settings.copies = tuning.copies.clone().unwrap_or_default();
         settings.build_bytes = if hash_joins { tuning.task_bytes / 4 } else { 0 };
+        // Blocks vary around their planned size.
+        settings.block_bytes = 2 * blocks::block_bytes(tuning.task_bytes);
+        settings.exclusive = tuning.mode == MemoryMode::Exclusive;
     }
     config
 }
@@ -134,9 +146,11 @@ mod tests {
 
     #[test]
     fn settings_of_ours_reach_a_task() {
-        let tuning = Tuning { partitions: 3, task_bytes: 1 << 20, hash_joins: true, copies: Some("/store/copies".to_owned()) };
+        let tuning =
+            Tuning { partitions: 3, task_bytes: 1 << 20, mode: MemoryMode::Exclusive, copies: Some("/store/copies".to_owned()) };
         let task = base().update_from_key_value_pair(&of(&tuning).to_key_value_pairs());
         assert_eq!(task.options().extensions.get::<QuerySettings>().unwrap().copies, "/store/copies");
+        assert!(task.options().extensions.get::<QuerySettings>().unwrap().exclusive);
         assert_eq!(task.target_partitions(), 3);
         assert_eq!(task.batch_size(), 1024);
         assert!(!task.options().execution.enable_file_stream_work_stealing);

@@ -11,6 +11,9 @@ use super::leftovers;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::Stores;
 
+/// The largest file, in bytes, that is uploaded in one request. A multipart upload takes at least three.
+const SINGLE_PUT_BYTES: u64 = 8 << 20;
+
 /// The copies that this process makes and reads.
 #[derive(Debug, Clone)]
 pub(super) struct Depot {
@@ -54,7 +57,11 @@ impl Depot {
     pub(super) async fn put(&self, job: &str, stage: usize, folder: &Path, file: &Path) -> Result<(), DataError> {
         let below = file.strip_prefix(folder).map_err(|e| DataError::internal("copy exchanged rows", e))?;
         let Some(location) = self.location(job, stage, below) else { return Ok(()) };
-        self.stores.put_file(&location, file).await
+        let unreadable = |source| DataError::Spill { action: "read rows", source };
+        if tokio::fs::metadata(file).await.map_err(unreadable)?.len() > SINGLE_PUT_BYTES {
+            return self.stores.put_file(&location, file).await;
+        }
+        self.stores.put_atomic(&location, tokio::fs::read(file).await.map_err(unreadable)?.into()).await
     }
 
     /// Brings the copies of an output here; false where this query has none.

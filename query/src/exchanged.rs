@@ -152,7 +152,8 @@ mod tests {
     /// As it is planned, and as the scheduler plans it once more.
     async fn plans(sql: &str) -> [String; 2] {
         let stores = Stores::new(StoreOptions::default()).unwrap();
-        let tuning = Tuning { partitions: 2, task_bytes: 64 << 20, hash_joins: false, copies: None };
+        let tuning =
+            Tuning { partitions: 2, task_bytes: 64 << 20, mode: crate::task_memory::MemoryMode::SortMergeJoins, copies: None };
         let context = SessionContext::new_with_state(config::state(&stores, config::of(&tuning), 0));
         let plan = context.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let text = |plan: &Arc<dyn ExecutionPlan>| displayable(plan.as_ref()).indent(false).to_string();

@@ -2,7 +2,7 @@
 //! the worker's memory, and serves what it wrote to other workers.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 
 use arrow_flight::flight_service_server::FlightServiceServer;
 use ballista_core::BALLISTA_PROTOCOL_VERSION;
@@ -15,9 +15,8 @@ use ballista_executor::execution_loop;
 use ballista_executor::executor::Executor;
 use ballista_executor::health::ExecutorHealth;
 use ballista_executor::metrics::LoggingMetricsCollector;
-use ballista_executor::runtime_cache::{DefaultSessionRuntimeCache, MemoryPoolPolicy};
+use ballista_executor::runtime_cache::DefaultSessionRuntimeCache;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
-use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::SessionConfig;
 use datafusion_proto::protobuf::LogicalPlanNode;
@@ -36,6 +35,7 @@ use super::neighbours::Neighbours;
 use super::relay::{Flight, Peers, Relays};
 use super::serving::{Counter, Serving};
 use super::stage::{Engine, Running};
+use super::task_memory::TaskMemory;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::Stores;
 
@@ -54,8 +54,8 @@ pub struct ExecutorOptions {
     pub host: String,
     /// The same.
     pub port: u16,
-    /// Tasks at the same time.
-    pub threads: usize,
+    /// The number of tasks that run at once; see [`crate::Member::task_slots`].
+    pub task_slots: usize,
     /// Folder for exchanged rows and what tasks spill; it belongs to the executor.
     pub folder: PathBuf,
     /// Stores that queries read and write.
@@ -75,7 +75,7 @@ struct Inner {
     work: String,
     registry: Arc<BallistaFunctionRegistry>,
     base: Arc<RuntimeEnv>,
-    policy: MemoryPoolPolicy,
+    memory: Arc<TaskMemory>,
     relays: Relays,
     depot: Depot,
     neighbours: Neighbours,
@@ -94,20 +94,22 @@ impl QueryExecutor {
             std::fs::create_dir_all(folder).map_err(spill("create a folder"))?;
         }
         let session = options.stores.session(0).state();
+        // DataFusion would stop spilling at 100 GB, however large the disk is.
+        let disk = DiskManagerBuilder::default().with_max_temp_directory_size(u64::MAX);
         let base = RuntimeEnvBuilder::new()
             .with_object_store_registry(Arc::clone(&session.runtime_env().object_store_registry))
-            .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Directories(vec![spilled])))
+            .with_disk_manager_builder(disk.with_mode(DiskManagerMode::Directories(vec![spilled])))
             .build_arc()
             .map_err(|e| DataError::internal("query engine", e))?;
         let depot = Depot::new(options.stores.clone(), copies);
         let relays = Relays::new(peers, depot.clone(), options.runtime.clone()).map_err(spill("create a folder for sockets"))?;
-        let policy = policy(memory, options.threads);
+        let memory = Arc::new(TaskMemory::new(memory, options.task_slots));
         let registry = Arc::new(BallistaFunctionRegistry::from(&session));
         let work = work.canonicalize().map_err(spill("find a folder"))?;
         let neighbours = Neighbours::new(&work, &std::env::temp_dir());
         let work = work.display().to_string();
         let (running, wake, readers) = (Running::default(), Arc::new(Notify::new()), Counter::default());
-        let inner = Inner { options, work, registry, base, policy, relays, depot, neighbours, running, wake, readers };
+        let inner = Inner { options, work, registry, base, memory, relays, depot, neighbours, running, wake, readers };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -180,7 +182,7 @@ impl QueryExecutor {
             port: u32::from(inner.options.port),
             // Tasks are cancelled by signals of ours: nobody calls a worker by the engine's own service.
             grpc_port: 0,
-            specification: Some(ExecutorSpecification::default().with_vcores(inner.options.threads as u32).into()),
+            specification: Some(ExecutorSpecification::default().with_vcores(inner.options.task_slots as u32).into()),
             os_info: Some(ExecutorOperatingSystemSpecification::default().into()),
             ballista_protocol_version: BALLISTA_PROTOCOL_VERSION,
         };
@@ -189,9 +191,9 @@ impl QueryExecutor {
         let base = Arc::clone(&inner.base);
         let runtime = move |_: &SessionConfig| Ok(Arc::clone(&base));
         let neighbours = inner.neighbours.clone();
-        let (wake, pool) = (Arc::clone(&inner.wake), Arc::new(inner.relays.clone()));
-        let engine = Engine::new(pool, inner.running.clone(), wake, inner.depot.clone(), neighbours);
-        let cache = DefaultSessionRuntimeCache::new(Arc::new(runtime.clone()), Arc::clone(&inner.policy), SESSIONS);
+        let (wake, memory) = (Arc::clone(&inner.wake), Arc::clone(&inner.memory));
+        let engine = Engine::new(inner.relays.clone(), inner.running.clone(), wake, inner.depot.clone(), neighbours, memory);
+        let cache = DefaultSessionRuntimeCache::new(Arc::new(runtime.clone()), Arc::clone(&inner.memory).policy(), SESSIONS);
         Executor::new(
             metadata,
             &inner.work,
@@ -199,7 +201,7 @@ impl QueryExecutor {
             Arc::new(config),
             Arc::clone(&inner.registry),
             Arc::new(LoggingMetricsCollector::default()),
-            inner.options.threads,
+            inner.options.task_slots,
             Arc::new(engine),
         )
         .with_session_runtime_cache(Some(Arc::new(cache)))
@@ -220,79 +222,5 @@ async fn clear(folder: &Path) {
     };
     if let Err(error) = removed.await {
         tracing::warn!(%error, folder = %folder.display(), "rows of earlier queries could not be removed");
-    }
-}
-
-/// Gives each task its share of what queries may take; all tasks at a time hold it together.
-fn policy(memory: Arc<dyn QueryMemory>, threads: usize) -> MemoryPoolPolicy {
-    let held: Mutex<Weak<Held>> = Mutex::new(Weak::new());
-    Arc::new(move |base, _, tasks| {
-        let mut weak = held.lock().unwrap_or_else(PoisonError::into_inner);
-        let held = weak.upgrade().unwrap_or_else(|| {
-            let (bytes, hold) = memory.hold();
-            let held = Arc::new(Held { bytes, _hold: hold });
-            *weak = Arc::downgrade(&held);
-            held
-        });
-        let share = held.bytes as usize / threads.max(1) * tasks.max(1) as usize;
-        let pool = Share { pool: FairSpillPool::new(share), _held: held };
-        RuntimeEnvBuilder::from_runtime_env(&base).with_memory_pool(Arc::new(pool)).build_arc()
-    })
-}
-
-struct Held {
-    bytes: u64,
-    _hold: Box<dyn Send + Sync>,
-}
-
-/// One task's share.
-struct Share {
-    pool: FairSpillPool,
-    _held: Arc<Held>,
-}
-
-impl std::fmt::Debug for Share {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.pool.fmt(f)
-    }
-}
-
-impl std::fmt::Display for Share {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        std::fmt::Display::fmt(&self.pool, f)
-    }
-}
-
-impl MemoryPool for Share {
-    fn name(&self) -> &str {
-        "share of the worker's memory"
-    }
-
-    fn register(&self, consumer: &MemoryConsumer) {
-        self.pool.register(consumer);
-    }
-
-    fn unregister(&self, consumer: &MemoryConsumer) {
-        self.pool.unregister(consumer);
-    }
-
-    fn grow(&self, reservation: &MemoryReservation, additional: usize) {
-        self.pool.grow(reservation, additional);
-    }
-
-    fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
-        self.pool.shrink(reservation, shrink);
-    }
-
-    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> datafusion::common::Result<()> {
-        self.pool.try_grow(reservation, additional)
-    }
-
-    fn reserved(&self) -> usize {
-        self.pool.reserved()
-    }
-
-    fn memory_limit(&self) -> MemoryLimit {
-        self.pool.memory_limit()
     }
 }

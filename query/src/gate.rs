@@ -29,7 +29,7 @@ const ASIDE: Duration = Duration::from_secs(60);
 /// A worker as queries see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
-    /// Tasks that it runs at the same time.
+    /// The number of its threads.
     pub threads: u32,
     /// Bytes of memory that it has in all.
     pub memory: u64,

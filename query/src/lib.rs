@@ -4,17 +4,19 @@
 //! | file | what it does |
 //! |---|---|
 //! | `config.rs` | sessions and settings that scheduler, executors and planners share |
-//! | `blocks.rs` | how many partitions exchanges have |
+//! | `blocks.rs`, `estimate.rs` | the number of shuffle partitions, from the estimated size of the data |
 //! | `joins.rs` | which joins hash and which sort |
 //! | `exchanged.rs` | what planners may not take for known above an exchange |
 //! | `codec.rs`, `travel.rs` | our nodes on the wire, and whether every plan arrives as it was |
 //! | `deep_plans.rs` | stages that are nested too deeply for one protobuf message |
 //! | `scheduler.rs`, `gate.rs` | the coordinator's side: members, queries, tasks of lost workers |
-//! | `executor.rs`, `stage.rs`, `polite.rs` | a worker's side: polling, memory, cancelling |
+//! | `executor.rs`, `stage.rs`, `polite.rs` | a worker's side: polling, cancelling |
+//! | `task_memory.rs`, `large_blocks.rs` | the memory of tasks, and shuffle blocks that are too large to buffer |
 //! | `neighbours.rs`, `relay.rs`, `depot.rs` | rows of other workers: of this machine, over the network, and their copies for when a worker is gone |
 //! | `leftovers.rs` | removing what a query wrote |
 //! | `serving.rs` | this worker's rows for others |
 //! | `bucket.rs`, `shards.rs`, `runs.rs`, `notes.rs` | the shard writer |
+//! | `external_sort.rs`, `spill_file.rs` | buckets that do not fit into memory |
 //! | `prepare.rs` | a job's query to canonical shards |
 //! | `select.rs` | a question to rows |
 //! | `sight.rs` | what people see of a query's stages |
@@ -31,10 +33,13 @@ mod codec;
 mod config;
 mod deep_plans;
 mod depot;
+mod estimate;
 mod exchanged;
 mod executor;
+mod external_sort;
 mod gate;
 mod joins;
+mod large_blocks;
 mod leftovers;
 mod neighbours;
 mod notes;
@@ -49,7 +54,9 @@ mod serving;
 mod settled;
 mod shards;
 mod sight;
+mod spill_file;
 mod stage;
+mod task_memory;
 mod travel;
 
 use std::sync::Arc;

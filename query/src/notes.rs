@@ -18,18 +18,32 @@ const PARALLEL: usize = 16;
 pub(super) struct Note {
     /// Number of the bucket.
     pub(super) bucket: u32,
-    /// Name of its file; it holds the hash of the rows.
+    /// A hash of its rows, in hexadecimal.
+    pub(super) digest: String,
+    /// Its files in the order of their rows.
+    pub(super) files: Vec<BucketFile>,
+}
+
+/// One Parquet file of a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BucketFile {
+    /// The file name, which contains a hash of the content.
     pub(super) name: String,
-    /// Bytes of the file.
+    /// The size in bytes.
     pub(super) bytes: u64,
-    /// Rows of each row group.
+    /// The number of rows in each row group.
     pub(super) groups: Vec<u64>,
 }
 
 impl Note {
-    /// Rows of the bucket.
+    /// Returns the number of rows in the bucket.
     pub(super) fn rows(&self) -> u64 {
-        self.groups.iter().sum()
+        self.groups().sum()
+    }
+
+    fn groups(&self) -> impl Iterator<Item = u64> {
+        self.files.iter().flat_map(|file| file.groups.iter().copied())
     }
 }
 
@@ -43,7 +57,8 @@ pub(super) struct Notes {
 impl Notes {
     /// Of the area at a location.
     pub(super) fn new(stores: &Stores, area: &str) -> Self {
-        Self { stores: stores.clone(), folder: format!("{}/buckets", area.trim_end_matches('/')) }
+        // Earlier releases wrote notes of another format to `buckets`. A job that resumes after an upgrade ignores those.
+        Self { stores: stores.clone(), folder: format!("{}/commits", area.trim_end_matches('/')) }
     }
 
     /// Commits a bucket. One that is committed already must be the same: rows depend on the job alone.
@@ -54,11 +69,11 @@ impl Notes {
             return Ok(());
         }
         let found = self.read(&location).await?;
-        // The bytes of a Parquet file are not part of the promise.
-        match (&found.name, &found.groups) == (&note.name, &note.groups) {
+        // Attempts with different memory may divide the same row groups into different files.
+        match found.digest == note.digest && found.groups().eq(note.groups()) {
             true => Ok(()),
             false => {
-                let message = format!("two attempts wrote other rows: {} and {}", found.name, note.name);
+                let message = format!("two attempts wrote different rows, with digests {} and {}", found.digest, note.digest);
                 Err(DataError::internal(location, message))
             }
         }

@@ -11,6 +11,7 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
 use sheaf_dataflow::dataset::{Dataset, Source};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pin::PinnedFile;
@@ -21,8 +22,9 @@ use sheaf_dataflow::sink::Written;
 
 use super::bucket::{BUCKET, BucketExec, Buckets};
 use super::config::{self, Tuning};
-use super::notes::{Note, Notes};
+use super::notes::{BucketFile, Note, Notes};
 use super::shards::{ShardsExec, Writing};
+use super::task_memory::MemoryMode;
 use super::{Member, Queries, blocks};
 
 /// Bytes of the snapshot that one bucket takes.
@@ -31,10 +33,8 @@ const BUCKET_BYTES: u64 = 16 << 20;
 const FEWEST: u64 = 8;
 /// Most buckets.
 const MOST: u64 = 4096;
-/// What is said before a query is planned again.
-pub(super) const NO_HASH_JOINS: &str = "a query needs more memory than was estimated; it is run again with joins that sort";
-/// What a query may take of a worker's memory: half.
-const QUERY_SHARE: u64 = 2;
+/// The number of files that are pinned concurrently.
+const CONCURRENT_PINS: usize = 16;
 
 /// How a job's query is run.
 #[derive(Debug, Clone)]
@@ -43,8 +43,11 @@ pub struct Preparing {
     pub area: String,
     /// Folder for copies of exchanged rows, removed when the query has ended.
     pub copies: String,
-    /// Partitions of exchanges; absent: as many as tasks can run at the same time.
+    /// The number of shuffle partitions. By default it follows the size of the data.
     pub partitions: Option<usize>,
+    /// The size of the result in bytes, if it is known. It replaces the size of the input in choosing the number of buckets, and
+    /// must be the same in every attempt.
+    pub result_bytes: Option<u64>,
 }
 
 impl Queries {
@@ -76,16 +79,15 @@ impl Queries {
                 return Ok(dataset);
             }
             let notes = Notes::new(&self.stores, &preparing.area);
-            let (mut again, mut hash_joins) = (true, true);
+            let (mut again, mut mode) = (true, MemoryMode::HashJoins);
             loop {
                 let done = notes.all().await?;
-                let written = match self.run((planned, general), preparing, &done, hash_joins, &mut report).await {
-                    Err(DataError::Memory { message, .. }) if hash_joins => {
-                        tracing::info!(why = message, "{NO_HASH_JOINS}");
-                        hash_joins = false;
+                let written = match self.run((planned, general), preparing, &done, mode, &mut report).await {
+                    Ok(written) => written,
+                    Err(error) => {
+                        mode = self.retry_mode(mode, error).await?;
                         continue;
                     }
-                    written => written?,
                 };
                 let all = notes.all().await?;
                 let rows = |notes: &[Note]| notes.iter().map(Note::rows).sum::<u64>();
@@ -116,21 +118,16 @@ impl Queries {
         (planned, general): (&Planned, &General),
         preparing: &Preparing,
         done: &[Note],
-        hash_joins: bool,
+        mode: MemoryMode,
         report: &mut (impl FnMut(QueryProgress) + Send),
     ) -> Result<u64, DataError> {
         let members = self.workers(report).await;
-        let mut tuning = Tuning {
-            partitions: preparing.partitions.unwrap_or_else(|| threads(&members)),
-            task_bytes: task_bytes(&members),
-            hash_joins,
-            copies: Some(preparing.copies.clone()),
-        };
+        let mut tuning = Tuning::new(&members, mode, preparing.partitions, Some(preparing.copies.clone()));
         let (context, rows) = loop {
             let context = self.session(planned, &tuning);
             let logical = general.plan(&context, &self.stores, &planned.dataset).await?;
             let rows = context.state().create_physical_plan(&logical).await.map_err(|e| failure(&e))?;
-            let wanted = blocks::partitions(&rows, &tuning).map_err(|e| failure(&e))?;
+            let wanted = blocks::partitions(&rows, &tuning, &members).map_err(|e| failure(&e))?;
             if preparing.partitions.is_some() || wanted <= tuning.partitions {
                 break (context, rows);
             }
@@ -159,29 +156,33 @@ impl Queries {
 
     pub(super) async fn dataset(&self, from: &Dataset, area: &str, notes: &[Note]) -> Result<Dataset, DataError> {
         let mut written = Written::new(from, area);
-        for note in notes.iter().filter(|note| note.rows() > 0) {
-            let location = written.location(&self.stores, &note.name)?;
-            let pinned = PinnedFile::pin(&self.stores, &location, note.name.clone()).await?;
-            if pinned.size != note.bytes {
-                let message = format!("it has {} bytes, its note says {}", pinned.size, note.bytes);
-                return Err(DataError::internal(location, message));
-            }
-            written.file(pinned, &note.groups);
+        let mut pins = Vec::new();
+        for file in notes.iter().flat_map(|note| &note.files) {
+            pins.push(self.pin(written.location(&self.stores, &file.name)?, file));
+        }
+        let pinned: Vec<PinnedFile> = futures::stream::iter(pins).buffered(CONCURRENT_PINS).try_collect().await?;
+        for (pinned, file) in pinned.into_iter().zip(notes.iter().flat_map(|note| &note.files)) {
+            written.file(pinned, &file.groups);
         }
         written.dataset.check_shards()?;
         Ok(written.dataset)
     }
-}
 
-/// Tasks that workers can run at the same time.
-pub(super) fn threads(members: &[Member]) -> usize {
-    members.iter().map(|member| member.threads as usize).sum::<usize>().max(1)
-}
+    async fn pin(&self, location: String, file: &BucketFile) -> Result<PinnedFile, DataError> {
+        let pinned = PinnedFile::pin(&self.stores, &location, file.name.clone()).await?;
+        if pinned.size != file.bytes {
+            let message = format!("it has {} bytes, its note says {}", pinned.size, file.bytes);
+            return Err(DataError::internal(location, message));
+        }
+        Ok(pinned)
+    }
 
-/// Memory of one task on the smallest worker, bytes.
-pub(super) fn task_bytes(members: &[Member]) -> usize {
-    let share = |member: &Member| member.memory / QUERY_SHARE / u64::from(member.threads.max(1));
-    members.iter().map(share).min().unwrap_or_default().max(1 << 20) as usize
+    /// Returns the mode in which a query that ran out of memory is run again. Returns `error` if another run cannot help.
+    pub(super) async fn retry_mode(&self, mode: MemoryMode, error: DataError) -> Result<MemoryMode, DataError> {
+        let DataError::Memory { message, .. } = &error else { return Err(error) };
+        let next = mode.fall_back(&self.scheduler.members().await, message);
+        next.ok_or(error)
+    }
 }
 
 fn snapshot_bytes(dataset: &Dataset) -> u64 {
@@ -192,7 +193,11 @@ fn snapshot_bytes(dataset: &Dataset) -> u64 {
 /// Bits that say the bucket; they depend on the snapshot alone.
 pub(super) fn bits(dataset: &Dataset) -> u32 {
     let Source::Query(_) = &dataset.source else { return 0 };
-    snapshot_bytes(dataset).div_ceil(BUCKET_BYTES).clamp(FEWEST, MOST).next_power_of_two().trailing_zeros()
+    bucket_bits(snapshot_bytes(dataset), FEWEST)
+}
+
+fn bucket_bits(bytes: u64, fewest: u64) -> u32 {
+    bytes.div_ceil(BUCKET_BYTES).clamp(fewest, MOST).next_power_of_two().trailing_zeros()
 }
 
 fn writing(
@@ -202,7 +207,7 @@ fn writing(
     done: &[Note],
     partitions: usize,
 ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-    let bits = bits(dataset);
+    let bits = preparing.result_bytes.map_or_else(|| bits(dataset), |bytes| bucket_bits(bytes, 1));
     let buckets = Buckets { by: Placing::of(dataset), bits, done: done.iter().map(|note| note.bucket).collect() };
     let bucketed: Arc<dyn ExecutionPlan> = Arc::new(BucketExec::try_new(rows, buckets)?);
     let bucket = Column::new_with_schema(BUCKET, &bucketed.schema())?;

@@ -1,84 +1,93 @@
-//! Rows on their way into buckets, within the memory of their task: what does not fit goes to a temporary file in
-//! runs, each a block for each bucket that it has rows of. A bucket is put together when it is written.
+//! Groups the rows of a task by bucket, within the task's memory.
+//!
+//! Whenever the rows no longer fit, they are appended to a spill file, as one segment per bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
-use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::{concat_batches, interleave_record_batch};
 use arrow::datatypes::{Schema, SchemaRef, UInt32Type};
-use arrow::ipc::reader::StreamReader;
-use arrow::ipc::writer::StreamWriter;
+use datafusion::common::Result;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
-use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::execution::spill_file::SpillFile;
 
-use super::bucket::external;
+use super::external_sort::{MAX_SORT_BYTES, sort_bytes, spill_batch_rows};
+use super::spill_file::{SegmentWriter, SpillSegment};
 
-/// What sorting and encoding a bucket takes beside its rows, as a multiple of them.
-const WORK: usize = 2;
+/// The position of a row in memory: the index of its batch, and its row number.
+type RowPosition = (usize, usize);
+
+/// The rows of one bucket, in no particular order.
+pub(super) enum BucketRows {
+    /// The rows can be sorted in memory.
+    InMemory(RecordBatch),
+    /// The rows need an external sort, for which all memory of the task is free.
+    Spilled(Vec<SpillSegment>),
+}
 
 /// The rows of a task.
 pub(super) struct Runs {
-    /// Columns without the bucket.
+    /// The columns, without the bucket.
     schema: SchemaRef,
     memory: MemoryReservation,
+    /// The size of the task's memory pool in bytes.
+    budget: usize,
     disk: Arc<DiskManager>,
     batches: Vec<RecordBatch>,
-    spilled: Vec<Run>,
-    /// Rows in memory by bucket: batch and row. Filled when all rows have come.
-    places: BTreeMap<u32, Vec<(usize, usize)>>,
-}
-
-/// One temporary file.
-struct Run {
-    file: Arc<dyn SpillFile>,
-    /// Offset and length of each bucket's block.
-    blocks: BTreeMap<u32, (u64, u64)>,
+    /// The size of `batches` in bytes.
+    bytes: usize,
+    /// The number of rows in `batches`.
+    rows: usize,
+    /// The rows in memory by bucket. It is filled when all rows have arrived.
+    places: BTreeMap<u32, Vec<RowPosition>>,
+    file: Option<Arc<dyn SpillFile>>,
+    spilled: BTreeMap<u32, Vec<SpillSegment>>,
 }
 
 impl Runs {
-    /// For batches whose last column is the bucket.
-    pub(super) fn new(schema: SchemaRef, memory: MemoryReservation, disk: Arc<DiskManager>) -> Self {
-        let rows = Schema::new(schema.fields()[..schema.fields().len() - 1].to_vec());
-        Self { schema: Arc::new(rows), memory, disk, batches: Vec::new(), spilled: Vec::new(), places: BTreeMap::new() }
+    /// Creates an empty buffer for batches whose last column is the bucket.
+    pub(super) fn new(schema: &Schema, memory: MemoryReservation, budget: usize, disk: Arc<DiskManager>) -> Self {
+        let schema = Arc::new(Schema::new(schema.fields()[..schema.fields().len() - 1].to_vec()));
+        let (places, spilled) = (BTreeMap::new(), BTreeMap::new());
+        Self { schema, memory, budget, disk, batches: Vec::new(), bytes: 0, rows: 0, places, file: None, spilled }
     }
 
-    /// Takes rows in; writes to disk what does not fit.
+    /// Returns the columns of the rows, without the bucket.
+    pub(super) fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    /// Adds rows, and spills all rows if they no longer fit.
     pub(super) fn add(&mut self, batch: RecordBatch) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        // Columns that were exchanged lie in one buffer, which counts once.
-        let bytes = get_record_batch_memory_size(&batch);
-        if self.memory.try_grow(bytes).is_err() {
-            self.spill()?;
-            self.memory.try_grow(bytes)?;
-        }
+        // The columns of a shuffled batch share one buffer, which counts once.
+        self.bytes += get_record_batch_memory_size(&batch);
+        self.rows += batch.num_rows();
         self.batches.push(batch);
+        if self.memory.try_resize(self.buffered_bytes()).is_err() {
+            self.spill()?;
+        }
         Ok(())
     }
 
-    /// Buckets that there are rows of. All rows must have come.
-    pub(super) fn buckets(&mut self) -> Result<BTreeSet<u32>> {
+    /// Returns the buckets that have rows. All rows must have been added.
+    pub(super) fn buckets(&mut self) -> BTreeSet<u32> {
         self.places = self.place();
-        Ok(self.places.keys().copied().chain(self.spilled.iter().flat_map(|run| run.blocks.keys().copied())).collect())
+        self.places.keys().chain(self.spilled.keys()).copied().collect()
     }
 
-    /// The rows of a bucket, in no order. Memory for them is held until [`Runs::settle`].
-    pub(super) fn take(&mut self, bucket: u32) -> Result<RecordBatch> {
-        let blocks = self.blocks(bucket);
-        // Rows that lie in memory are counted there already; beside them stand their copies.
-        let wanted = (blocks as usize + self.held(bucket)) * WORK;
-        if self.memory.try_grow(wanted).is_err() {
+    /// Returns the rows of a bucket. The memory for sorting them stays reserved until the next call.
+    pub(super) fn take(&mut self, bucket: u32) -> Result<BucketRows> {
+        if !self.reserve_sort(bucket) {
             self.spill()?;
-            let blocks: u64 = self.blocks(bucket);
-            self.memory.try_grow(blocks as usize * WORK)?;
+            if !self.reserve_sort(bucket) {
+                return Ok(BucketRows::Spilled(self.spilled.remove(&bucket).unwrap_or_default()));
+            }
         }
         let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
         let mut parts = match self.places.get(&bucket) {
@@ -88,38 +97,33 @@ impl Runs {
             }
             Some(places) => vec![interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), places)?.project(&columns)?],
         };
-        for run in &self.spilled {
-            if let Some(block) = run.blocks.get(&bucket) {
-                parts.extend(run.read(*block)?);
+        for segment in self.spilled.get(&bucket).into_iter().flatten() {
+            for batch in segment.read()? {
+                parts.push(batch?);
             }
         }
-        Ok(concat_batches(&self.schema, &parts)?)
+        Ok(BucketRows::InMemory(concat_batches(&self.schema, &parts)?))
     }
 
-    /// Gives back what a bucket took beyond the rows that stay in memory.
-    pub(super) fn settle(&mut self) {
-        self.memory.resize(self.batch_bytes());
+    /// Reserves the memory for sorting a bucket in addition to the buffered rows. Returns whether it is available.
+    fn reserve_sort(&mut self, bucket: u32) -> bool {
+        let mut rows = self.places.get(&bucket).map_or(0, Vec::len);
+        let mut bytes = (self.bytes as u128 * rows as u128 / self.rows.max(1) as u128) as usize;
+        for segment in self.spilled.get(&bucket).into_iter().flatten() {
+            bytes += segment.bytes;
+            rows += segment.rows;
+        }
+        let needed = sort_bytes(bytes, rows);
+        needed <= MAX_SORT_BYTES && self.memory.try_resize(self.buffered_bytes() + needed).is_ok()
     }
 
-    fn batch_bytes(&self) -> usize {
-        self.batches.iter().map(get_record_batch_memory_size).sum()
+    fn buffered_bytes(&self) -> usize {
+        self.bytes + self.rows * size_of::<RowPosition>()
     }
 
-    /// Bytes of a bucket's rows on disk.
-    fn blocks(&self, bucket: u32) -> u64 {
-        self.spilled.iter().filter_map(|run| run.blocks.get(&bucket)).map(|(_, length)| length).sum()
-    }
-
-    /// Bytes of a bucket's rows in memory, about: its share of all of them.
-    fn held(&self, bucket: u32) -> usize {
-        let rows: usize = self.batches.iter().map(RecordBatch::num_rows).sum();
-        let here = self.places.get(&bucket).map_or(0, Vec::len);
-        (self.batch_bytes() as u128 * here as u128 / rows.max(1) as u128) as usize
-    }
-
-    /// Rows in memory by bucket.
-    fn place(&self) -> BTreeMap<u32, Vec<(usize, usize)>> {
-        let mut places: BTreeMap<u32, Vec<(usize, usize)>> = BTreeMap::new();
+    /// Returns the rows in memory by bucket.
+    fn place(&self) -> BTreeMap<u32, Vec<RowPosition>> {
+        let mut places: BTreeMap<u32, Vec<RowPosition>> = BTreeMap::new();
         for (b, batch) in self.batches.iter().enumerate() {
             let buckets = batch.column(batch.num_columns() - 1).as_primitive::<UInt32Type>();
             let mut first = 0;
@@ -131,53 +135,38 @@ impl Runs {
         places
     }
 
-    /// Writes all rows in memory as one run.
+    /// Moves all rows in memory to the spill file.
     fn spill(&mut self) -> Result<()> {
         if self.batches.is_empty() {
             return Ok(());
         }
-        let file = self.disk.create_tmp_file("rows on their way into shards")?;
-        let mut out = BufWriter::new(File::options().write(true).open(local(file.as_ref())?)?);
-        let (mut blocks, mut offset) = (BTreeMap::new(), 0);
+        let file = self.file.take().map_or_else(|| self.disk.create_tmp_file("rows of buckets"), Ok)?;
+        let places = if self.places.is_empty() { self.place() } else { std::mem::take(&mut self.places) };
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
         let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
-        for (bucket, places) in self.place() {
-            let rows = interleave_record_batch(&batches, &places)?.project(&columns)?;
-            let mut writer = StreamWriter::try_new(Vec::new(), &self.schema)?;
-            writer.write(&rows)?;
-            writer.finish()?;
-            let block = writer.into_inner()?;
-            out.write_all(&block)?;
-            blocks.insert(bucket, (offset, block.len() as u64));
-            offset += block.len() as u64;
+        let batch_rows = spill_batch_rows(self.budget, self.bytes, self.rows);
+        for (bucket, places) in places {
+            let mut writer = SegmentWriter::new(&file, &self.schema)?;
+            // Gathering visits every batch, so it is done for several output batches at a time.
+            for places in places.chunks(16 * batch_rows) {
+                writer.write(&interleave_record_batch(&batches, places)?.project(&columns)?, batch_rows)?;
+            }
+            self.spilled.entry(bucket).or_default().push(writer.finish()?);
         }
-        out.into_inner().map_err(external)?;
-        self.spilled.push(Run { file, blocks });
+        self.file = Some(file);
         self.batches.clear();
-        self.places.clear();
+        (self.bytes, self.rows) = (0, 0);
         self.memory.free();
         Ok(())
     }
-}
-
-impl Run {
-    fn read(&self, (offset, length): (u64, u64)) -> Result<Vec<RecordBatch>> {
-        let mut file = File::open(local(self.file.as_ref())?)?;
-        file.seek(SeekFrom::Start(offset))?;
-        let mut block = Vec::with_capacity(length as usize);
-        file.take(length).read_to_end(&mut block)?;
-        Ok(StreamReader::try_new(block.as_slice(), None)?.collect::<Result<Vec<_>, _>>()?)
-    }
-}
-
-fn local(file: &dyn SpillFile) -> Result<&Path> {
-    file.path().ok_or_else(|| DataFusionError::Internal("spilled rows lie on no disk of this machine".to_owned()))
 }
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use arrow::array::{ArrayRef, UInt32Array};
+    use arrow::ipc::reader::StreamReader;
+    use arrow::ipc::writer::StreamWriter;
     use datafusion::execution::memory_pool::{GreedyMemoryPool, MemoryConsumer, MemoryPool};
 
     use super::*;
@@ -193,9 +182,10 @@ mod tests {
         let came = StreamReader::try_new(bytes.as_slice(), None).unwrap().next().unwrap().unwrap();
         let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(5 * bytes.len()));
         let disk = Arc::new(DiskManager::builder().build().unwrap());
-        let mut runs = Runs::new(rows.schema(), MemoryConsumer::new("rows").register(&pool), disk);
+        let mut runs = Runs::new(&rows.schema(), MemoryConsumer::new("rows").register(&pool), 5 * bytes.len(), disk);
         runs.add(came).unwrap();
-        assert_eq!(runs.buckets().unwrap(), BTreeSet::from([99]));
-        assert_eq!(runs.take(99).unwrap().columns(), &rows.columns()[..99]);
+        assert_eq!(runs.buckets(), BTreeSet::from([99]));
+        let BucketRows::InMemory(taken) = runs.take(99).unwrap() else { panic!("the rows were spilled") };
+        assert_eq!(taken.columns(), &rows.columns()[..99]);
     }
 }

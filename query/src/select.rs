@@ -15,9 +15,9 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::sync::{broadcast, watch};
 
 use super::config::{self, Tuning};
-use super::prepare::{NO_HASH_JOINS, task_bytes, threads};
 use super::relay::Relays;
 use super::scheduler::Query;
+use super::task_memory::MemoryMode;
 use super::{Queries, blocks, failure};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::query::JOB_PATH;
@@ -35,23 +35,19 @@ const AHEAD: usize = 4;
 #[async_trait]
 impl RunQueries for Queries {
     async fn run(&self, request: QueryRequest, progress: watch::Sender<QueryProgress>) -> Result<QueryRows, DataError> {
-        let mut hash_joins = true;
+        let mut mode = MemoryMode::HashJoins;
         for _ in 0..STARTS {
-            match self.attempt(&request, hash_joins, &progress).await {
+            match self.attempt(&request, mode, &progress).await {
                 Ok(Some(rows)) => return Ok(rows),
                 Ok(None) => {}
-                Err(DataError::Memory { message, .. }) if hash_joins => {
-                    tracing::info!(why = message, "{NO_HASH_JOINS}");
-                    hash_joins = false;
-                }
-                Err(error) => return Err(error),
+                Err(error) => mode = self.retry_mode(mode, error).await?,
             }
         }
         Err(DataError::internal("query", format!("workers were lost in each of {STARTS} tries")))
     }
 
     async fn explain(&self, request: QueryRequest) -> Result<String, DataError> {
-        let (context, asked, _) = self.plan(&request, true, &mut |_| {}).await?;
+        let (context, asked, _) = self.plan(&request, MemoryMode::HashJoins, &mut |_| {}).await?;
         asked.explain(&context.state()).await
     }
 }
@@ -60,22 +56,17 @@ impl Queries {
     async fn plan(
         &self,
         request: &QueryRequest,
-        hash_joins: bool,
+        mode: MemoryMode,
         report: &mut (impl FnMut(QueryProgress) + Send),
     ) -> Result<(SessionContext, Asked, Arc<dyn ExecutionPlan>), DataError> {
         let members = self.workers(report).await;
-        let mut tuning = Tuning {
-            partitions: request.partitions.unwrap_or_else(|| threads(&members)),
-            task_bytes: task_bytes(&members),
-            hash_joins,
-            copies: None,
-        };
+        let mut tuning = Tuning::new(&members, mode, request.partitions, None);
         loop {
             let state = config::state(&self.stores, config::of(&tuning), request.now_ns);
             let context = SessionContext::new_with_state(state);
             let asked = Asked::plan(&context, &self.stores, request, JOB_PATH).await?;
             let physical = asked.physical(&context.state()).await?;
-            let wanted = blocks::partitions(&physical, &tuning).map_err(|e| sheaf_dataflow::query::failure(&e))?;
+            let wanted = blocks::partitions(&physical, &tuning, &members).map_err(|e| sheaf_dataflow::query::failure(&e))?;
             if request.partitions.is_some() || wanted <= tuning.partitions {
                 return Ok((context, asked, physical));
             }
@@ -87,12 +78,12 @@ impl Queries {
     async fn attempt(
         &self,
         request: &QueryRequest,
-        hash_joins: bool,
+        mode: MemoryMode,
         progress: &watch::Sender<QueryProgress>,
     ) -> Result<Option<QueryRows>, DataError> {
         let mut report = |now: QueryProgress| _ = progress.send_replace(now);
         let mut losses = self.scheduler.losses();
-        let (context, asked, physical) = self.plan(request, hash_joins, &mut report).await?;
+        let (context, asked, physical) = self.plan(request, mode, &mut report).await?;
         let (schema, warnings) = (Arc::new(asked.logical.schema().as_arrow().clone()), asked.warnings(request));
         let mut query = self.scheduler.ask(context, &SubmitPlan::Physical(physical), &self.sight).await?;
         let Some(locations) = finish(&mut query, &mut losses, &mut report).await? else { return Ok(None) };

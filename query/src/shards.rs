@@ -1,6 +1,7 @@
-//! The shard writer: a node that takes rows with their buckets and writes each bucket as one Parquet file in canonical
-//! order. A bucket is committed by the note about it, written after its file; both have names and contents that depend
-//! on the rows alone, so an attempt that is repeated, or was given up by all but itself, changes nothing.
+//! The shard writer: an operator that takes rows with their buckets, and writes each bucket as Parquet files in canonical order.
+//!
+//! A bucket is committed by its note, which is written after its files. File names contain a hash of the content, so a repeated
+//! or abandoned attempt cannot change a committed bucket.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use arrow::array::{RecordBatch, UInt32Array, UInt64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::{DataFusionError, Result};
-use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::execution_plan::EmissionType;
@@ -18,13 +19,17 @@ use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::physical::unary::unknown;
 use sheaf_dataflow::queries::Placing;
-use sheaf_dataflow::sink::Sorted;
+use sheaf_dataflow::sink::{BucketEncoder, BucketLayout, SortedRows};
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::unary;
 
 use super::bucket::external;
-use super::notes::{Note, Notes};
-use super::runs::Runs;
+use super::external_sort::{ExternalSort, MAX_SORT_BYTES, RunMerger};
+use super::notes::{BucketFile, Note, Notes};
+use super::runs::{BucketRows, Runs};
+
+/// The size in bytes from which a bucket continues in another file, however much memory there is.
+const MAX_FILE_BYTES: usize = 256 << 20;
 
 /// What the writer needs to know beside the rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,21 +114,28 @@ struct Writer {
 
 impl Writer {
     async fn write(self, mut input: SendableRecordBatchStream) -> Result<RecordBatch> {
-        let notes = Notes::new(&self.stores, &self.writing.area);
+        let Self { stores, writing, memory, context } = self;
+        let notes = Notes::new(&stores, &writing.area);
         let done = notes.buckets().await.map_err(external)?;
-        let mut runs = Runs::new(input.schema(), self.memory, Arc::clone(&self.context.runtime_env().disk_manager));
+        let budget = match context.memory_pool().memory_limit() {
+            MemoryLimit::Finite(bytes) => bytes,
+            MemoryLimit::Infinite | MemoryLimit::Unknown => MAX_SORT_BYTES,
+        };
+        let disk = Arc::clone(&context.runtime_env().disk_manager);
+        let mut runs = Runs::new(&input.schema(), memory, budget, Arc::clone(&disk));
         while let Some(batch) = input.next().await {
             runs.add(batch?)?;
         }
+        // An exhausted input may still hold memory.
+        drop(input);
+        let sort = ExternalSort { schema: runs.schema(), by: writing.by.clone(), budget, disk };
         let (mut buckets, mut rows) = (Vec::new(), Vec::new());
-        for bucket in runs.buckets()? {
+        for bucket in runs.buckets() {
             if done.contains(&bucket) {
                 continue;
             }
-            let batch = runs.take(bucket)?;
-            let note = write_bucket(&self.stores, &self.writing, bucket, batch).await?;
+            let note = write_bucket(&stores, &writing, &sort, bucket, runs.take(bucket)?).await?;
             notes.add(&note).await.map_err(external)?;
-            runs.settle();
             buckets.push(bucket);
             rows.push(note.rows());
         }
@@ -131,14 +143,35 @@ impl Writer {
     }
 }
 
-async fn write_bucket(stores: &Stores, writing: &Writing, bucket: u32, batch: RecordBatch) -> Result<Note> {
-    let encoded = Sorted::new(batch, &writing.by)
-        .map_err(external)?
-        .encode(writing.shard_rows as usize, writing.whole)
-        .map_err(external)?;
-    let name = format!("part-{bucket:05}-{:032x}.parquet", encoded.content);
-    let location = stores.canonical(&format!("{}/{name}", writing.area)).map_err(external)?;
-    let note = Note { bucket, name, bytes: encoded.bytes.len() as u64, groups: encoded.groups };
-    stores.put_content(&location, encoded.bytes.into()).await.map_err(external)?;
-    Ok(note)
+/// Sorts, encodes and stores a bucket, and returns the note that commits it.
+async fn write_bucket(stores: &Stores, writing: &Writing, sort: &ExternalSort, bucket: u32, rows: BucketRows) -> Result<Note> {
+    let (count, mut sorted, mut merger) = match rows {
+        BucketRows::InMemory(batch) => (batch.num_rows(), Some(SortedRows::sort(batch, &writing.by).map_err(external)?), None),
+        // A query that was taken for small is faster on all workers than with an external sort in one task.
+        BucketRows::Spilled(_) if writing.whole.is_some() => {
+            return Err(DataFusionError::ResourcesExhausted("the result does not fit the memory of one task".to_owned()));
+        }
+        BucketRows::Spilled(segments) => {
+            let count: usize = segments.iter().map(|segment| segment.rows).sum();
+            tracing::info!(bucket, rows = count, "a bucket does not fit the memory of its task; it is sorted on disk");
+            let mut merger = sort.sort(&segments).await?;
+            (count, merger.next_rows()?, Some(merger))
+        }
+    };
+    // A file is encoded in memory before it is stored.
+    let file_bytes = (sort.budget / 8).min(MAX_FILE_BYTES);
+    let layout =
+        BucketLayout { by: writing.by.clone(), shard_rows: writing.shard_rows as usize, whole: writing.whole, file_bytes };
+    let (mut encoder, mut files) = (BucketEncoder::new(layout, count), Vec::new());
+    while let Some(rows) = sorted {
+        for file in encoder.push(rows).map_err(external)? {
+            let name = file.name(bucket as usize);
+            let location = stores.canonical(&format!("{}/{name}", writing.area)).map_err(external)?;
+            files.push(BucketFile { name, bytes: file.bytes.len() as u64, groups: file.groups });
+            stores.put_content(&location, file.bytes.into()).await.map_err(external)?;
+        }
+        tokio::task::yield_now().await;
+        sorted = merger.as_mut().map_or(Ok(None), RunMerger::next_rows)?;
+    }
+    Ok(Note { bucket, digest: format!("{:032x}", encoder.finish().map_err(external)?), files })
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ballista_core::JobId;
-use ballista_core::client_pool::BallistaClientPool;
 use ballista_core::error::BallistaError;
 use ballista_core::serde::protobuf::{RuntimeStatsReport, ShuffleWritePartition, TaskColumnStats, WindowStateReport};
 use ballista_executor::execution_engine::{DefaultExecutionEngine, ExecutionEngine, QueryStageExecutor};
@@ -26,8 +25,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::ELSEWHERE;
 use super::depot::Depot;
+use super::large_blocks::stream_large_blocks;
 use super::neighbours::Neighbours;
 use super::polite::polite;
+use super::relay::Relays;
+use super::task_memory::TaskMemory;
 
 /// Pause before a task is given back because rows of another worker could not be read: whoever watches the workers
 /// needs some time to see that one is gone.
@@ -69,18 +71,22 @@ pub(super) struct Engine {
     wake: Arc<Notify>,
     depot: Depot,
     neighbours: Neighbours,
+    relays: Relays,
+    memory: Arc<TaskMemory>,
 }
 
 impl Engine {
     /// `wake` makes the worker say at once what has ended.
     pub(super) fn new(
-        pool: Arc<dyn BallistaClientPool>,
+        relays: Relays,
         running: Running,
         wake: Arc<Notify>,
         depot: Depot,
         neighbours: Neighbours,
+        memory: Arc<TaskMemory>,
     ) -> Self {
-        Self { inner: DefaultExecutionEngine::with_client_pool(pool), running, wake, depot, neighbours }
+        let inner = DefaultExecutionEngine::with_client_pool(Arc::new(relays.clone()));
+        Self { inner, running, wake, depot, neighbours, relays, memory }
     }
 }
 
@@ -95,18 +101,21 @@ impl ExecutionEngine for Engine {
         work_dir: &str,
         config: &SessionConfig,
     ) -> Result<Arc<dyn QueryStageExecutor>> {
-        let copies = config.options().extensions.get::<QuerySettings>().map(|s| s.copies.clone()).filter(|c| !c.is_empty());
+        let settings = config.options().extensions.get::<QuerySettings>();
+        let copies = settings.map(|s| s.copies.clone()).filter(|c| !c.is_empty());
         if let Some(copies) = &copies {
             self.depot.keeps(job_id.as_str(), copies);
         }
         let (token, job) = (self.running.token(job_id.as_str()), job_id.as_str().to_owned());
         self.neighbours.link(&plan)?;
-        let plan = polite(quick(plan)?, &token)?;
+        let block_bytes = settings.map(|s| s.block_bytes).filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
+        let plan = polite(stream_large_blocks(quick(plan)?, block_bytes, work_dir, &self.relays)?, &token)?;
         let folder = Path::new(work_dir).join(&job).join(stage_id.to_string());
         let inner =
             self.inner.create_query_stage_exec(job_id, stage_id, task_id, global_output_partition_ids, plan, work_dir, config)?;
         let depot = copies.is_some().then(|| self.depot.clone());
-        Ok(Arc::new(Stage { inner, token, wake: Arc::clone(&self.wake), depot, job, stage_id, folder }))
+        let (wake, memory) = (Arc::clone(&self.wake), Arc::clone(&self.memory));
+        Ok(Arc::new(Stage { inner, token, wake, memory, depot, job, stage_id, folder }))
     }
 }
 
@@ -115,6 +124,7 @@ struct Stage {
     inner: Arc<dyn QueryStageExecutor>,
     token: CancellationToken,
     wake: Arc<Notify>,
+    memory: Arc<TaskMemory>,
     depot: Option<Depot>,
     job: String,
     stage_id: usize,
@@ -146,8 +156,12 @@ impl fmt::Display for Stage {
 impl QueryStageExecutor for Stage {
     async fn execute_query_stage(&self, task_id: usize, context: Arc<TaskContext>) -> Result<Vec<ShuffleWritePartition>> {
         tracing::debug!(query = self.job, stage = self.stage_id, task = task_id, "query task started");
+        let admitted = async {
+            let _permit = self.memory.admit(context.session_config()).await?;
+            self.inner.execute_query_stage(task_id, Arc::clone(&context)).await
+        };
         let written = tokio::select! {
-            written = self.inner.execute_query_stage(task_id, context) => written,
+            written = admitted => written,
             () = self.token.cancelled() => return Err(external(BallistaError::Cancelled)),
         };
         let written = match written {

@@ -74,10 +74,15 @@ impl Queries {
             Some(host) => host.clone(),
             None => reachable(&options.join, address.ip())?.to_string(),
         };
+        let (threads, memory) = (options.threads as u32, cache.budget().limit());
+        let task_slots = Member { threads, memory }.task_slots();
+        if task_slots < options.threads {
+            info!(threads, task_slots, "queries run fewer tasks than there are threads; raise --memory to use all threads");
+        }
         let executor = ExecutorOptions {
             host: host.clone(),
             port: address.port(),
-            threads: options.threads,
+            task_slots,
             folder: folder.join("queries"),
             stores: stores.clone(),
             runtime: tokio::runtime::Handle::current(),
@@ -93,7 +98,6 @@ impl Queries {
         };
         info!(%address, host, "serving rows of queries to other workers");
         let server = Arc::new(AbortOnDropHandle::new(tokio::spawn(serving)));
-        let (threads, memory) = (options.threads as u32, cache.budget().limit());
         Ok(Self { executor, threads, memory, stay: Arc::default(), _server: server })
     }
 

@@ -90,7 +90,7 @@ async fn materialise(driver: &mut Driver, dataset: Dataset) -> Result<Dataset, F
 async fn compute(driver: &mut Driver, planned: &Planned) -> Result<Dataset, Fault> {
     let copies = format!("jobs/{}/exchange/{}", driver.job, driver.phase);
     let (area, copies) = (join(&driver.context.base, &driver.area()), join(&driver.context.base, &copies));
-    let preparing = Preparing { area, copies, partitions: None };
+    let preparing = Preparing { area, copies, partitions: None, result_bytes: None };
     let posted = driver.context.board.post(Owner::Job(driver.job.clone()));
     let (queries, mut waiting) = (driver.context.queries.seen_in(&posted.sight), false);
     // By their lines, so that the stages of a query that starts over are told again.

@@ -1,0 +1,134 @@
+//! The canonical order of prepared rows: by the hash that selects the bucket, then by the hash of the key, then by content.
+//!
+//! The order is total, except among identical rows. Sorting all rows at once and merging sorted runs therefore give the same
+//! sequence.
+
+use std::cmp::Ordering;
+
+use arrow::array::{RecordBatch, UInt32Array};
+use arrow::buffer::ScalarBuffer;
+use arrow::compute::{concat_batches, interleave_record_batch, take_record_batch};
+use sheaf_learn::hash::ValueHasher;
+
+use super::{failed, places};
+use crate::error::DataError;
+use crate::queries::Placing;
+use crate::rowid::RowValues;
+
+/// Rows in canonical order, with the hashes that they are sorted by.
+#[derive(Debug, Clone)]
+pub struct SortedRows {
+    /// The rows.
+    pub batch: RecordBatch,
+    /// The hash whose top bits are each row's bucket: that of the ranking query if there is one, otherwise the place.
+    pub(super) buckets: ScalarBuffer<u128>,
+    /// The hash of each row's key, or of its content if there is no key.
+    pub(super) places: ScalarBuffer<u128>,
+}
+
+impl SortedRows {
+    /// Sorts the rows in memory.
+    pub fn sort(batch: RecordBatch, by: &Placing) -> Result<Self, DataError> {
+        let unsorted = Self::from_sorted(batch, by)?;
+        let rows = u32::try_from(unsorted.num_rows()).map_err(|_| failed("cannot sort more than 2^32 rows in memory"))?;
+        // The top 32 bits of the hash and the row number fit one integer. Only ties need the full comparison.
+        let packed = |(hash, row): (&u128, u32)| ((hash >> 96) as u64) << 32 | u64::from(row);
+        let mut order: Vec<u64> = unsorted.buckets.iter().zip(0..rows).map(packed).collect();
+        order.sort_unstable();
+        let mut comparator = RowComparator::new(std::slice::from_ref(&unsorted))?;
+        for ties in order.chunk_by_mut(|a, b| a >> 32 == b >> 32).filter(|ties| ties.len() > 1) {
+            ties.sort_by(|a, b| comparator.compare((0, *a as u32 as usize), (0, *b as u32 as usize)));
+        }
+        let order = UInt32Array::from_iter_values(order.into_iter().map(|packed| packed as u32));
+        let take = |hashes: &[u128]| order.values().iter().map(|row| hashes[*row as usize]).collect::<ScalarBuffer<u128>>();
+        let places = take(&unsorted.places);
+        let buckets = if by.query.is_some() { take(&unsorted.buckets) } else { places.clone() };
+        Ok(Self { batch: take_record_batch(&unsorted.batch, &order).map_err(failed)?, buckets, places })
+    }
+
+    /// Computes the hashes of rows that are in canonical order already.
+    pub fn from_sorted(batch: RecordBatch, by: &Placing) -> Result<Self, DataError> {
+        let places = ScalarBuffer::from(places(&batch, &by.key)?);
+        let buckets = if by.query.is_some() { ScalarBuffer::from(by.buckets(&batch)?) } else { places.clone() };
+        Ok(Self { batch, buckets, places })
+    }
+
+    /// Performs one step of a k-way merge, given the next rows of each run.
+    ///
+    /// Removes and returns all rows that no later row of any run can precede. At least one of `heads` is empty afterwards, and the
+    /// caller must refill or drop it before the next step. There must be at least one head, and each must have rows.
+    pub fn merge_step(heads: &mut [Self]) -> Result<Self, DataError> {
+        let mut taken = Vec::with_capacity(heads.len());
+        let mut order: Vec<(usize, usize)> = Vec::new();
+        {
+            let mut comparator = RowComparator::new(heads)?;
+            let last_rows = heads.iter().enumerate().map(|(run, head)| (run, head.num_rows() - 1));
+            let bound =
+                last_rows.min_by(|a, b| comparator.compare(*a, *b)).ok_or_else(|| failed("there are no runs to merge"))?;
+            for (run, head) in heads.iter().enumerate() {
+                let before = order.len();
+                order
+                    .extend((0..head.num_rows()).map(|row| (run, row)).take_while(|row| comparator.compare(*row, bound).is_le()));
+                taken.push(order.len() - before);
+            }
+            // The stable sort finds the ascending runs and merges them.
+            order.sort_by(|a, b| comparator.compare(*a, *b));
+        }
+        let batches: Vec<&RecordBatch> = heads.iter().map(|head| &head.batch).collect();
+        let merged = Self {
+            batch: interleave_record_batch(&batches, &order).map_err(failed)?,
+            buckets: order.iter().map(|(run, row)| heads[*run].buckets[*row]).collect(),
+            places: order.iter().map(|(run, row)| heads[*run].places[*row]).collect(),
+        };
+        for (head, taken) in heads.iter_mut().zip(taken) {
+            *head = head.slice(taken, head.num_rows() - taken);
+        }
+        Ok(merged)
+    }
+
+    /// Returns the number of rows.
+    pub fn num_rows(&self) -> usize {
+        self.batch.num_rows()
+    }
+
+    pub(super) fn slice(&self, offset: usize, rows: usize) -> Self {
+        let (buckets, places) = (self.buckets.slice(offset, rows), self.places.slice(offset, rows));
+        Self { batch: self.batch.slice(offset, rows), buckets, places }
+    }
+
+    /// Returns these rows followed by `later`.
+    pub(super) fn concat(&self, later: &Self) -> Result<Self, DataError> {
+        Ok(Self {
+            batch: concat_batches(self.batch.schema_ref(), [&self.batch, &later.batch]).map_err(failed)?,
+            buckets: self.buckets.iter().chain(later.buckets.iter()).copied().collect(),
+            places: self.places.iter().chain(later.places.iter()).copied().collect(),
+        })
+    }
+}
+
+/// Compares rows of several batches, each named by the index of its batch and its row number.
+struct RowComparator<'a> {
+    batches: &'a [SortedRows],
+    values: Vec<RowValues<'a>>,
+    left: ValueHasher,
+    right: ValueHasher,
+}
+
+impl<'a> RowComparator<'a> {
+    fn new(batches: &'a [SortedRows]) -> Result<Self, DataError> {
+        let values = batches.iter().map(|rows| RowValues::new(rows.batch.columns())).collect::<Result<_, _>>()?;
+        Ok(Self { batches, values, left: ValueHasher::new(), right: ValueHasher::new() })
+    }
+
+    fn compare(&mut self, a: (usize, usize), b: (usize, usize)) -> Ordering {
+        let hashes = |(batch, row): (usize, usize)| (self.batches[batch].buckets[row], self.batches[batch].places[row]);
+        let by_hashes = hashes(a).cmp(&hashes(b));
+        by_hashes.then_with(|| {
+            self.left.clear();
+            self.right.clear();
+            self.values[a.0].append(&mut self.left, a.1);
+            self.values[b.0].append(&mut self.right, b.1);
+            self.left.content().cmp(self.right.content())
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Estimates how much data a physical plan processes.
+//!
+//! The estimates choose the number of shuffle partitions, so they affect speed but never a result. Where statistics are missing,
+//! they err on the large side.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::datasource::physical_plan::FileScanConfig;
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::physical_plan::statistics::StatisticsContext;
+use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
+use datafusion::physical_plan::unnest::UnnestExec;
+use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
+use sheaf_dataflow::physical::{UnionInTurnExec, built_bytes, row_bytes};
+
+/// The assumed number of rows that `unnest` makes of one row.
+const UNNEST_FACTOR: usize = 32;
+
+/// Returns the decoded size of all scans in bytes, as far as statistics tell.
+pub(super) fn scanned_bytes(plan: &Arc<dyn ExecutionPlan>) -> Result<usize> {
+    let mut bytes = 0usize;
+    plan.apply(|node| {
+        if node.children().is_empty() {
+            bytes = bytes.saturating_add(built_bytes(node.as_ref())?);
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(bytes)
+}
+
+/// Returns the size in bytes of all scans together or of the largest intermediate result, whichever is larger.
+///
+/// It is `usize::MAX` if the size of an input is unknown.
+pub(super) fn peak_bytes(plan: &Arc<dyn ExecutionPlan>) -> Result<usize> {
+    let mut nodes = Vec::new();
+    plan.apply(|node| {
+        nodes.push(Arc::clone(node));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    // In reverse pre-order, the estimates for a node's children are on top of the stack when the node is reached.
+    let (statistics, mut stack) = (StatisticsContext::new(), Vec::<usize>::new());
+    let (mut scanned, mut largest) = (0usize, 0usize);
+    for node in nodes.iter().rev() {
+        let inputs = stack.split_off(stack.len() - node.children().len());
+        let known = statistics.compute(node.as_ref(), &StatisticsArgs::new())?.num_rows.get_value().copied();
+        let rows = known.unwrap_or_else(|| guess_rows(node.as_ref(), &inputs));
+        let bytes = rows.saturating_mul(row_bytes(node.as_ref()).max(1));
+        if inputs.is_empty() {
+            scanned = scanned.saturating_add(bytes.max(variable_width_file_bytes(node.as_ref())));
+        }
+        largest = largest.max(bytes);
+        stack.push(rows);
+    }
+    Ok(scanned.max(largest))
+}
+
+/// Returns the number of rows of a node that has no statistics, given those of its inputs.
+fn guess_rows(node: &dyn ExecutionPlan, inputs: &[usize]) -> usize {
+    match inputs {
+        [] => usize::MAX,
+        [rows] if node.is::<UnnestExec>() => rows.saturating_mul(UNNEST_FACTOR),
+        _ if node.is::<UnionExec>() || node.is::<InterleaveExec>() || node.is::<UnionInTurnExec>() => {
+            inputs.iter().copied().fold(0, usize::saturating_add)
+        }
+        // A join gives at most every pair of rows.
+        _ => inputs.iter().map(|rows| (*rows).max(1)).fold(1, usize::saturating_mul),
+    }
+}
+
+/// Returns the size of a scan's files if it reads strings or lists, whose size the number of rows does not tell. Otherwise 0.
+fn variable_width_file_bytes(scan: &dyn ExecutionPlan) -> usize {
+    let files = scan.downcast_ref::<DataSourceExec>().and_then(|scan| scan.data_source().downcast_ref::<FileScanConfig>());
+    let has_variable_width = scan.schema().fields().iter().any(|field| {
+        let kind = field.data_type();
+        kind.primitive_width().is_none() && *kind != arrow::datatypes::DataType::Boolean
+    });
+    let Some(files) = files.filter(|_| has_variable_width) else { return 0 };
+    let sizes = files.file_groups.iter().flat_map(|group| group.iter()).map(|file| file.effective_size() as usize);
+    sizes.fold(0, usize::saturating_add)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+    use datafusion::prelude::SessionContext;
+
+    use super::*;
+
+    async fn estimate(sql: &str) -> usize {
+        let session = SessionContext::new();
+        let column: ArrayRef = Arc::new(Int64Array::from_iter_values(0..1000));
+        session.register_batch("t", RecordBatch::try_from_iter([("x", column)]).unwrap()).unwrap();
+        peak_bytes(&session.sql(sql).await.unwrap().create_physical_plan().await.unwrap()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn expanding_joins_count_with_their_output() {
+        assert_eq!(estimate("SELECT x FROM t").await, 8000);
+        assert_eq!(estimate("SELECT a.x, b.x AS y FROM t a JOIN t b ON a.x = b.x").await, 16_000);
+        assert_eq!(estimate("SELECT sum(a.x * b.x) FROM t a CROSS JOIN t b").await, 16_000_000);
+        assert!(estimate("SELECT a.x, b.x AS y FROM t a JOIN t b ON a.x < b.x").await >= 1_000_000);
+    }
+}

@@ -1,0 +1,215 @@
+//! Divides a worker's query memory among its tasks, and runs fewer tasks at once when memory is short.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use ballista_executor::runtime_cache::MemoryPoolPolicy;
+use datafusion::common::Result;
+use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::prelude::SessionConfig;
+use sheaf_dataflow::physical::QuerySettings;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Member;
+use super::bucket::external;
+use super::executor::QueryMemory;
+
+/// Queries may take one part in this many of a worker's memory budget.
+const QUERY_SHARE: u64 = 2;
+/// The least memory with which a task runs next to others. Each task also holds decoded row groups and shuffle blocks that its
+/// memory pool does not count.
+const MIN_TASK_BYTES: u64 = 48 << 20;
+
+/// Returns how many tasks can run at once in `bytes` of query memory.
+fn slots_within(bytes: u64, threads: usize) -> usize {
+    ((bytes / MIN_TASK_BYTES) as usize).clamp(1, threads.max(1))
+}
+
+impl Member {
+    /// Returns the number of query tasks that the worker runs at once: one per thread, or fewer if its memory is small.
+    pub fn task_slots(&self) -> usize {
+        slots_within(self.memory / QUERY_SHARE, self.threads as usize)
+    }
+}
+
+/// Returns the memory of one task on the smallest worker, in bytes.
+pub(super) fn task_bytes(members: &[Member]) -> usize {
+    let share = |member: &Member| member.memory / QUERY_SHARE / member.task_slots() as u64;
+    members.iter().map(share).min().unwrap_or_default().max(1 << 20) as usize
+}
+
+/// The ways to run a query, from the fastest to the one that needs the least memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MemoryMode {
+    /// Joins build hash tables where they are estimated to fit. Hash tables cannot spill.
+    HashJoins,
+    /// All joins are sort-merge joins.
+    SortMergeJoins,
+    /// In addition, each worker runs one task at a time and gives it all its query memory.
+    Exclusive,
+}
+
+impl MemoryMode {
+    /// Returns the mode to try after a query ran out of memory in this one, and logs it. Returns `None` if no mode is left.
+    pub(super) fn fall_back(self, members: &[Member], why: &str) -> Option<Self> {
+        let (next, change) = match self {
+            Self::HashJoins => (Self::SortMergeJoins, "sort-merge joins"),
+            Self::SortMergeJoins if members.iter().any(|member| member.task_slots() > 1) => {
+                (Self::Exclusive, "one task per worker at a time")
+            }
+            Self::SortMergeJoins | Self::Exclusive => return None,
+        };
+        tracing::info!(why, "a query needs more memory than was estimated; it is run again with {change}");
+        Some(next)
+    }
+}
+
+/// The query memory of one worker. It is taken from the worker's budget for as long as any task runs.
+pub(super) struct TaskMemory {
+    source: Arc<dyn QueryMemory>,
+    slots: usize,
+    lease: Mutex<Weak<MemoryLease>>,
+}
+
+/// The memory that the running tasks hold together.
+struct MemoryLease {
+    bytes: usize,
+    /// The number of tasks that fit. It is below the worker's slots if cached shards are in use and leave less memory.
+    slots: usize,
+    permits: Arc<Semaphore>,
+    _grant: Box<dyn Send + Sync>,
+}
+
+impl TaskMemory {
+    /// Creates the memory for at most `slots` tasks at once.
+    pub(super) fn new(source: Arc<dyn QueryMemory>, slots: usize) -> Self {
+        Self { source, slots, lease: Mutex::default() }
+    }
+
+    /// Returns the policy that gives each task its memory pool.
+    pub(super) fn policy(self: Arc<Self>) -> MemoryPoolPolicy {
+        Arc::new(move |base, config, vcores| {
+            let lease = self.lease();
+            let slots = if is_exclusive(config) { lease.slots } else { (vcores as usize).clamp(1, lease.slots) };
+            let pool = TaskPool { pool: FairSpillPool::new(lease.bytes / lease.slots * slots), _lease: lease };
+            RuntimeEnvBuilder::from_runtime_env(&base).with_memory_pool(Arc::new(pool)).build_arc()
+        })
+    }
+
+    /// Waits until the memory of a task's pool is not used by other tasks. The pool must exist, and keeps the lease alive.
+    pub(super) async fn admit(&self, config: &SessionConfig) -> Result<OwnedSemaphorePermit> {
+        let lease = self.lease();
+        let slots = if is_exclusive(config) { lease.slots } else { 1 };
+        Arc::clone(&lease.permits).acquire_many_owned(slots as u32).await.map_err(external)
+    }
+
+    fn lease(&self) -> Arc<MemoryLease> {
+        let mut current = self.lease.lock().unwrap_or_else(PoisonError::into_inner);
+        current.upgrade().unwrap_or_else(|| {
+            let (bytes, grant) = self.source.hold();
+            let slots = slots_within(bytes, self.slots);
+            let permits = Arc::new(Semaphore::new(slots));
+            let lease = Arc::new(MemoryLease { bytes: bytes as usize, slots, permits, _grant: grant });
+            *current = Arc::downgrade(&lease);
+            lease
+        })
+    }
+}
+
+fn is_exclusive(config: &SessionConfig) -> bool {
+    config.options().extensions.get::<QuerySettings>().is_some_and(|settings| settings.exclusive)
+}
+
+/// The memory pool of one task.
+struct TaskPool {
+    pool: FairSpillPool,
+    _lease: Arc<MemoryLease>,
+}
+
+impl std::fmt::Debug for TaskPool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.pool.fmt(f)
+    }
+}
+
+impl std::fmt::Display for TaskPool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(&self.pool, f)
+    }
+}
+
+impl MemoryPool for TaskPool {
+    fn name(&self) -> &str {
+        "share of the worker's memory"
+    }
+
+    fn register(&self, consumer: &MemoryConsumer) {
+        self.pool.register(consumer);
+    }
+
+    fn unregister(&self, consumer: &MemoryConsumer) {
+        self.pool.unregister(consumer);
+    }
+
+    fn grow(&self, reservation: &MemoryReservation, additional: usize) {
+        self.pool.grow(reservation, additional);
+    }
+
+    fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
+        self.pool.shrink(reservation, shrink);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
+        self.pool.try_grow(reservation, additional)
+    }
+
+    fn reserved(&self) -> usize {
+        self.pool.reserved()
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        self.pool.memory_limit()
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use datafusion::execution::runtime_env::RuntimeEnv;
+    use futures::FutureExt;
+
+    use super::*;
+
+    struct FixedMemory(u64);
+
+    impl QueryMemory for FixedMemory {
+        fn hold(&self) -> (u64, Box<dyn Send + Sync>) {
+            (self.0, Box::new(()))
+        }
+    }
+
+    #[test]
+    fn workers_with_little_memory_have_fewer_slots_than_threads() {
+        let slots = |threads, mib: u64| Member { threads, memory: mib << 20 }.task_slots();
+        assert_eq!([slots(64, 0), slots(64, 200), slots(64, 960), slots(64, 1 << 20), slots(2, 960)], [1, 2, 10, 64, 2]);
+        assert_eq!(task_bytes(&[Member { threads: 64, memory: 960 << 20 }, Member { threads: 1, memory: 1 << 30 }]), 48 << 20);
+    }
+
+    #[tokio::test]
+    async fn tasks_wait_when_the_worker_grants_less_memory_or_one_is_exclusive() {
+        let memory = Arc::new(TaskMemory::new(Arc::new(FixedMemory(100 << 20)), 16));
+        let config = |exclusive| SessionConfig::new().with_option_extension(QuerySettings { exclusive, ..Default::default() });
+        let runtime = |exclusive| Arc::clone(&memory).policy()(Arc::new(RuntimeEnv::default()), &config(exclusive), 1).unwrap();
+        let (shared, exclusive) = (runtime(false), runtime(true));
+        assert!(matches!(shared.memory_pool.memory_limit(), MemoryLimit::Finite(bytes) if bytes == 50 << 20));
+        assert!(matches!(exclusive.memory_pool.memory_limit(), MemoryLimit::Finite(bytes) if bytes == 100 << 20));
+        let admit = |exclusive| memory.admit(&config(exclusive)).now_or_never();
+        let (first, second) = (admit(false).unwrap(), admit(false).unwrap());
+        assert!(admit(false).is_none());
+        drop(first);
+        assert!(admit(true).is_none());
+        drop(second);
+        let _alone = admit(true).unwrap().unwrap();
+        assert!(admit(false).is_none());
+    }
+}
