@@ -130,6 +130,12 @@ pub trait Algorithm: Send + Sync + 'static {
     }
     /// What this step broadcasts.
     fn message(&self, state: &Self::State) -> Self::Message;
+    /// Returns the shards that can have a partial for an encoded message, in ascending order; `None` means all of them.
+    /// Workers skip the others, so a step over a few shards costs the same on any amount of data. The message is encoded so
+    /// that an implementation can decode only its beginning. Only [`Exchange::Tree`] uses this.
+    fn active_shards(&self, _message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
+        Ok(None)
+    }
     /// A chapter by its number. The chapters of a state are those from 0 to the first `None`; one that is there
     /// never changes, in no later state.
     fn chapter(&self, _state: &Self::State, _index: usize) -> Option<Self::Chapter> {

@@ -145,6 +145,10 @@ pub trait Program: Send + Sync {
     fn exchange(&self) -> Exchange;
     /// What a step broadcasts.
     fn message(&self, state: &State) -> Result<Vec<u8>, LearnError>;
+    /// Returns the shards that take part in the step of a message; see [`Algorithm::active_shards`].
+    fn active_shards(&self, _message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
+        Ok(None)
+    }
     /// A chapter by its number; the first `None` ends them.
     fn chapter(&self, state: &State, index: usize) -> Result<Option<Vec<u8>>, LearnError>;
     /// No chapters yet.
@@ -275,6 +279,10 @@ impl<A: Algorithm> Program for Erased<A> {
 
     fn message(&self, state: &State) -> Result<Vec<u8>, LearnError> {
         Ok(encode(&self.0.message(state.typed()?)))
+    }
+
+    fn active_shards(&self, message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
+        if self.0.exchange() == Exchange::Tree { self.0.active_shards(message) } else { Ok(None) }
     }
 
     fn chapter(&self, state: &State, index: usize) -> Result<Option<Vec<u8>>, LearnError> {

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use rayon::prelude::*;
-use sheaf_learn::tree::{Block, Merger, join};
+use sheaf_learn::tree::{Block, Merger, cover, join};
 use sheaf_records::fault::Fault;
 
 use crate::stage::{ShardFault, nanos};
@@ -23,20 +23,20 @@ pub(crate) struct Merged<T> {
     pub merge_ns: u64,
 }
 
-/// Computes the shards of `ranges` in their order, with `leaf`, which gives a partial and the shard's rows.
+/// Computes the shards of `ranges` in their order, with `leaf`, which gives a partial and the shard's rows. If there
+/// is an ascending list of `active` shards, all others count as empty and are not visited.
 pub(crate) fn merged<T: Send>(
     ranges: &[Range<u32>],
+    active: Option<&[u32]>,
     leaves: u32,
     room: &Room<'_>,
     leaf: impl Fn(u32) -> Result<(Option<T>, u64), ShardFault> + Sync,
     merge: impl Fn(T, T) -> Result<T, Fault> + Sync,
 ) -> Result<Merged<T>, ShardFault> {
-    let shards: Vec<(usize, u32)> =
-        ranges.iter().enumerate().flat_map(|(at, range)| range.clone().map(move |s| (at, s))).collect();
     let mergers: Vec<Mutex<Merger<Summed<T>>>> = ranges.iter().map(|_| Mutex::new(Merger::new(leaves))).collect();
     let (next, rows, merging) = (AtomicUsize::new(0), AtomicU64::new(0), AtomicU64::new(0));
-    let put = |at: usize, shard: u32, value: Option<Summed<T>>| -> Result<(), ShardFault> {
-        let (mut block, mut value) = (Block { level: 0, index: shard }, value);
+    let put = |at: usize, mut block: Block, mut value: Option<Summed<T>>| -> Result<(), ShardFault> {
+        let shard = block.range(leaves).start;
         loop {
             let met = mergers[at].lock().unwrap_or_else(PoisonError::into_inner).meet(block, value);
             let Some((above, left, right)) = met else { return Ok(()) };
@@ -44,6 +44,22 @@ pub(crate) fn merged<T: Send>(
             (block, value) = (above, join(left, right, join_two).map_err(|fault| ShardFault { shard, fault })?);
         }
     };
+    let mut shards: Vec<(usize, u32)> = Vec::new();
+    for (at, range) in ranges.iter().enumerate() {
+        let Some(active) = active else {
+            shards.extend(range.clone().map(|shard| (at, shard)));
+            continue;
+        };
+        // Each gap between active shards enters the tree as a few empty blocks.
+        let mut gap_start = range.start;
+        for gap_end in active.iter().copied().filter(|shard| range.contains(shard)).chain([range.end]) {
+            for block in cover(gap_start..gap_end, leaves) {
+                put(at, block, None)?;
+            }
+            shards.extend((gap_end < range.end).then_some((at, gap_end)));
+            gap_start = gap_end + 1;
+        }
+    }
     let thread = |_: usize| -> Result<(), ShardFault> {
         let mut grant = room.enter();
         while grant.is_some() {
@@ -52,7 +68,7 @@ pub(crate) fn merged<T: Send>(
             rows.fetch_add(own, Ordering::Relaxed);
             let began = Instant::now();
             let value = partial.and_then(|value| Some(Summed::new(value, grant.take()?)));
-            put(at, shard, value)?;
+            put(at, Block { level: 0, index: shard }, value)?;
             merging.fetch_add(nanos(began), Ordering::Relaxed);
             grant = grant.or_else(|| Some(room.next()));
         }
@@ -80,7 +96,7 @@ mod tests {
         let leaf = |shard: u32| Ok(((!shard.is_multiple_of(7)).then(|| shard.to_string()), 2));
         for fits in [0, 1, 1_000] {
             let budget = MemoryBudget::new(fits * 100);
-            let found = pool.install(|| merged(&ranges, 101, &Room::new(&budget, 100), leaf, merge)).unwrap();
+            let found = pool.install(|| merged(&ranges, None, 101, &Room::new(&budget, 100), leaf, merge)).unwrap();
             assert_eq!(found.rows, 2 * 73);
             // A grant for each value that is left, none for what was merged away.
             let left = found.blocks.iter().filter(|(_, value)| value.is_some()).count() as u64;
@@ -99,12 +115,30 @@ mod tests {
     }
 
     #[test]
+    fn skipping_inactive_shards_gives_the_same_blocks() {
+        let budget = MemoryBudget::new(0);
+        let ranges = [0..1, 3..40, 64..101];
+        let merge = |a: String, b: String| Ok(format!("({a} {b})"));
+        for active in [vec![], vec![100], vec![0, 2, 3, 4, 17, 39, 40, 70, 99], (0..101).collect::<Vec<u32>>()] {
+            let leaf = |shard: u32| Ok((active.contains(&shard).then(|| shard.to_string()), 1));
+            let run = |list: Option<&[u32]>| {
+                let found = merged(&ranges, list, 101, &Room::new(&budget, 0), leaf, merge).unwrap();
+                (found.blocks.into_iter().map(|(block, sum)| (block, sum.map(|sum| sum.value))).collect::<Vec<_>>(), found.rows)
+            };
+            let (blocks, visited) = run(Some(&active));
+            assert_eq!(blocks, run(None).0);
+            let leased = active.iter().filter(|shard| ranges.iter().any(|range| range.contains(shard)));
+            assert_eq!(visited, leased.count() as u64);
+        }
+    }
+
+    #[test]
     fn a_fault_names_its_shard() {
         let budget = MemoryBudget::new(0);
         let leaf = |shard: u32| Ok((Some(shard), 1));
         let merge = |_, _| Err(Fault::internal("odd"));
         let ranges = std::slice::from_ref(&(4..6));
-        let fault = merged(ranges, 8, &Room::new(&budget, 0), leaf, merge).err().unwrap();
+        let fault = merged(ranges, None, 8, &Room::new(&budget, 0), leaf, merge).err().unwrap();
         assert!((4..6).contains(&fault.shard));
     }
 }

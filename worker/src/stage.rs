@@ -177,7 +177,15 @@ impl StageRunner {
         let first = ranges.first().map_or(0, |r| r.start);
         let began = Instant::now();
         let needed = steps.needs(ranges);
-        self.prepare(ranges).await?;
+        // A step over a few shards checks only those. If one is missing, all are loaded, since later steps will need them.
+        let active = steps.active_shards(&told).map_err(|fault| ShardFault { shard: first, fault })?;
+        let is_cached = active.is_some_and(|active| {
+            let leased = active.into_iter().filter(|shard| ranges.iter().any(|range| range.contains(shard)));
+            self.bench.cache.missing(&steps.keys, leased).is_empty()
+        });
+        if !is_cached {
+            self.prepare(ranges).await?;
+        }
         answer.read_ns = nanos(began);
         let reading = steps.read_chapters(&mut told, &self.bench.cache).await;
         let reading = reading.map_err(|fault| ShardFault { shard: first, fault })?;

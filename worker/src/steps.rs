@@ -159,6 +159,11 @@ impl Steps {
         Ok(Reading(Arc::clone(&self.chapters).read_owned().await))
     }
 
+    /// Returns the shards that take part in a step; `None` means all of them.
+    pub(crate) fn active_shards(&self, told: &Told) -> Result<Option<Vec<u32>>, Fault> {
+        Ok(self.program.active_shards(&told.message)?)
+    }
+
     /// Says that a step is about to read shards.
     pub(crate) fn needs(&self, ranges: &[Range<u32>]) -> Needed {
         self.in_use.needs(ranges)
@@ -188,7 +193,8 @@ impl Steps {
         let round = Round { steps: self, bench, step: step.as_ref() };
         let (blocks, rows, merge_ns) = match self.program.exchange() {
             Exchange::Tree => {
-                let merged = round.merged(ranges, leaves)?;
+                let active = self.active_shards(told).map_err(at)?;
+                let merged = round.merged(ranges, active.as_deref(), leaves)?;
                 (merged.blocks, merged.rows, merged.merge_ns)
             }
             Exchange::Sum => {
@@ -227,10 +233,10 @@ struct Round<'a> {
 
 impl Round<'_> {
     /// The partials of the ranges, merged along the tree.
-    fn merged(&self, ranges: &[Range<u32>], leaves: u32) -> Result<Merged<Partial>, ShardFault> {
+    fn merged(&self, ranges: &[Range<u32>], active: Option<&[u32]>, leaves: u32) -> Result<Merged<Partial>, ShardFault> {
         let room = Room::new(self.bench.cache.budget(), self.step.sum_bytes() as u64);
         let leaf = |shard: u32| self.with(shard, |encoded, local| self.partial(encoded, local));
-        merged(ranges, leaves, &room, leaf, |a, b| Ok(self.steps.program.merge(a, b)?))
+        merged(ranges, active, leaves, &room, leaf, |a, b| Ok(self.steps.program.merge(a, b)?))
     }
 
     /// The sum of every block of the ranges, and the rows of all.

@@ -29,7 +29,7 @@ use crate::crash;
 use crate::host::Resume;
 
 /// Rises whenever older checkpoints could be misread.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 /// How far a stage is: the step that comes next, the reports of all before it, and the newest state that was encoded.
 #[derive(Debug, Clone, Default)]
