@@ -4,20 +4,20 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use sheaf_job::features::frame::meant;
 use sheaf_learn::hash::FileRows;
-use tokio::sync::{Mutex, OnceCell, mpsc};
+use tokio::sync::{OnceCell, mpsc};
 
 use crate::dataset::{Dataset, Source, Unit};
 use crate::error::DataError;
 use crate::parquet_file::{ParquetFile, RowGroup};
 use crate::rowwise::{self, BATCH_ROWS, Rowwise};
 use crate::sql::{self, TableShape};
-use crate::stores::Stores;
+use crate::stores::{Stores, is_remote};
 use crate::{rowid, table, types};
 
 /// Batches that may wait between the decoder and the reader.
@@ -215,7 +215,8 @@ async fn compile_query(dataset: &Dataset, stores: &Stores, names: &[String]) -> 
 pub(crate) struct Loader {
     pub(crate) dataset: Arc<Dataset>,
     stores: Stores,
-    open: Mutex<BTreeMap<u32, ParquetFile>>,
+    /// One cell per file, so that different files can be opened concurrently.
+    open: Mutex<BTreeMap<u32, Arc<OnceCell<ParquetFile>>>>,
     /// Reads what the filter needs and gives no columns; made when rows are counted.
     counter: OnceCell<Arc<Program>>,
 }
@@ -225,8 +226,8 @@ impl Loader {
         Self { dataset, stores, open: Mutex::default(), counter: OnceCell::new() }
     }
 
-    /// Starts to read the rows of a unit that the filter keeps, from the `wanted.start`th to before the `wanted.end`th.
-    pub(crate) async fn load(&self, program: &Arc<Program>, unit: Unit, wanted: Range<u64>) -> Result<Batches, DataError> {
+    /// Fetches the bytes of some rows of a unit. `wanted` numbers only the rows that the filter keeps.
+    pub(crate) async fn fetch(&self, program: &Arc<Program>, unit: Unit, wanted: Range<u64>) -> Result<DecodeJob, DataError> {
         let step = BATCH_ROWS as u64;
         let rows = match program.filters() {
             true => 0..unit.source_rows,
@@ -235,15 +236,14 @@ impl Loader {
         let skip = if program.filters() { wanted.start } else { wanted.start - rows.start };
         let file = self.file(unit.file).await?;
         let group = file.fetch(unit.group as usize, rows.clone(), program.source()).await?;
-        let job = Job {
+        Ok(DecodeJob {
             program: Arc::clone(program),
             group,
             origin: FileOrigin::of(&self.dataset, unit.file),
             first_row: unit.first_row + rows.start,
             skip,
             take: Some(wanted.end - wanted.start),
-        };
-        Ok(Batches::spawn(job))
+        })
     }
 
     /// Starts to read all rows of a unit that the filter keeps, however many.
@@ -251,7 +251,14 @@ impl Loader {
         let file = self.file(unit.file).await?;
         let group = file.fetch(unit.group as usize, 0..unit.source_rows, program.source()).await?;
         let origin = FileOrigin::of(&self.dataset, unit.file);
-        Ok(Batches::spawn(Job { program: Arc::clone(program), group, origin, first_row: unit.first_row, skip: 0, take: None }))
+        Ok(Batches::spawn(DecodeJob {
+            program: Arc::clone(program),
+            group,
+            origin,
+            first_row: unit.first_row,
+            skip: 0,
+            take: None,
+        }))
     }
 
     /// Counts the rows of a unit that the filter keeps.
@@ -274,18 +281,26 @@ impl Loader {
         Ok(self.file(unit.file).await?.sizes(unit.group as usize, program.source()))
     }
 
+    /// Returns an upper limit of the bytes that a fetch of a unit holds, without any I/O. Returns `None` for a local file.
+    pub(crate) fn estimate_remote_bytes(&self, program: &Program, unit: &Unit) -> Option<u64> {
+        let pinned = self.dataset.files.get(unit.file as usize).filter(|file| is_remote(&file.location))?;
+        let cell = self.file_cell(unit.file);
+        Some(cell.get().map_or(pinned.size, |file| file.estimate_fetch_bytes(unit.group as usize, program.source())))
+    }
+
     async fn file(&self, index: u32) -> Result<ParquetFile, DataError> {
-        let mut open = self.open.lock().await;
-        if let Some(file) = open.get(&index) {
-            return Ok(file.clone());
-        }
-        let file = ParquetFile::open(&self.stores, &self.dataset.files[index as usize]).await?;
-        open.insert(index, file.clone());
-        Ok(file)
+        let cell = self.file_cell(index);
+        let file = cell.get_or_try_init(|| ParquetFile::open(&self.stores, &self.dataset.files[index as usize])).await?;
+        Ok(file.clone())
+    }
+
+    fn file_cell(&self, index: u32) -> Arc<OnceCell<ParquetFile>> {
+        Arc::clone(self.open.lock().unwrap_or_else(PoisonError::into_inner).entry(index).or_default())
     }
 }
 
-struct Job {
+/// A fetched row group and the rows that are wanted from it.
+pub(crate) struct DecodeJob {
     program: Arc<Program>,
     group: RowGroup,
     origin: FileOrigin,
@@ -302,7 +317,8 @@ pub(crate) struct Batches {
 }
 
 impl Batches {
-    fn spawn(job: Job) -> Self {
+    /// Starts to decode on a blocking thread.
+    pub(crate) fn spawn(job: DecodeJob) -> Self {
         let (sender, pieces) = mpsc::channel(AHEAD);
         tokio::task::spawn_blocking(move || {
             let location = job.origin.location.clone();
@@ -322,7 +338,7 @@ impl Batches {
     }
 }
 
-fn decode(mut job: Job, sender: &mpsc::Sender<Result<Piece, DataError>>) -> Result<(), DataError> {
+fn decode(mut job: DecodeJob, sender: &mpsc::Sender<Result<Piece, DataError>>) -> Result<(), DataError> {
     let mut row = job.first_row;
     while job.take != Some(0) {
         let Some((rows, columns)) = job.group.next(&job.program.types)? else { break };

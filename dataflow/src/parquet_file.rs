@@ -1,6 +1,9 @@
 //! Pinned Parquet files: footers, and the columns of row groups as Arrow batches, cast to the types under which
 //! SQL sees them.
 
+mod footer;
+mod summary;
+
 use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,21 +14,21 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use object_store::OBJECT_STORE_COALESCE_DEFAULT;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelection};
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
 use parquet::basic::{LogicalType, Type as PhysicalType};
 use parquet::errors::ParquetError;
-use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::metadata::ParquetMetaData;
 
 use crate::error::DataError;
 use crate::pin::{PinnedFile, PinnedObject};
 use crate::rowwise::{BATCH_ROWS, cast_strict};
 use crate::stores::Stores;
 use crate::types;
-
-/// Bytes read from the end of a file in the hope that the whole footer is among them.
-const FOOTER_GUESS: u64 = 64 << 10;
+pub(crate) use footer::EncodedFooter;
+pub(crate) use summary::FooterSummary;
 
 /// Most rows of a file, far above any real one: so many files as can be numbered add up to no overflow.
 const MOST_ROWS: u64 = 1 << 48;
@@ -143,6 +146,15 @@ impl ParquetFile {
         leaves.fold((0, 0), |(stored, plain), (_, leaf)| {
             (stored + size(leaf.compressed_size()), plain + size(leaf.uncompressed_size()))
         })
+    }
+
+    /// Returns an upper limit of the bytes that [`ParquetFile::fetch`] holds for a remote file, which include the gaps
+    /// between columns that are fetched in one request.
+    pub(crate) fn estimate_fetch_bytes(&self, group: usize, columns: &[usize]) -> u64 {
+        let Some(chunks) = self.metadata().row_groups().get(group).map(|group| group.columns()) else { return 0 };
+        let whole = chunks.iter().fold(0, |bytes, chunk| u64::saturating_add(bytes, chunk.compressed_size().unsigned_abs()));
+        let gaps = columns.len().saturating_sub(1) as u64 * OBJECT_STORE_COALESCE_DEFAULT;
+        whole.min(self.sizes(group, columns).0 + gaps)
     }
 
     /// All columns of some rows, numbered in the file, in ascending order; the types are those of the file.
@@ -278,13 +290,6 @@ impl AsyncFileReader for ObjectReader {
         &'a mut self,
         _options: Option<&'a ArrowReaderOptions>,
     ) -> BoxFuture<'a, parquet::errors::Result<Arc<ParquetMetaData>>> {
-        async move {
-            let size = self.0.file().size;
-            let reader = ParquetMetaDataReader::new()
-                .with_prefetch_hint(Some(FOOTER_GUESS.min(size) as usize))
-                .with_offset_index_policy(PageIndexPolicy::Optional);
-            Ok(Arc::new(reader.load_and_finish(self, size).await?))
-        }
-        .boxed()
+        async move { footer::load(&self.0).await.map(Arc::new) }.boxed()
     }
 }

@@ -17,6 +17,8 @@ use object_store::{GetOptions, GetRange, GetResultPayload, OBJECT_STORE_COALESCE
 use serde::{Deserialize, Serialize};
 
 use crate::error::DataError;
+use crate::parquet_file::EncodedFooter;
+use crate::stores::metadata_cache::MetadataCache;
 use crate::stores::{Stores, is_remote};
 use crate::text::Packing;
 
@@ -60,14 +62,14 @@ impl PinnedFile {
     /// Opens the file for reading; nothing is read yet.
     pub(crate) fn open(&self, stores: &Stores) -> Result<PinnedObject, DataError> {
         let (store, path) = stores.resolve(&self.location)?;
-        Ok(self.open_in(store, path, stores.meter()))
+        Ok(PinnedObject { footers: Some(stores.footer_cache()), ..self.open_in(store, path, stores.meter()) })
     }
 
     /// Opens the file in the store that its location resolves to, under its path there; bytes read are counted in
     /// `meter`.
     pub(crate) fn open_in(&self, store: Arc<dyn ObjectStore>, path: Path, meter: Arc<AtomicU64>) -> PinnedObject {
         let local = !is_remote(&self.location);
-        PinnedObject { store, path, local, file: Arc::new(self.clone()), meter }
+        PinnedObject { store, path, local, file: Arc::new(self.clone()), meter, footers: None }
     }
 }
 
@@ -90,12 +92,18 @@ pub(crate) struct PinnedObject {
     local: bool,
     file: Arc<PinnedFile>,
     meter: Arc<AtomicU64>,
+    footers: Option<Arc<MetadataCache<EncodedFooter>>>,
 }
 
 impl PinnedObject {
     /// What is pinned.
     pub(crate) fn file(&self) -> &PinnedFile {
         &self.file
+    }
+
+    /// Returns the cache for its Parquet footer, if it was opened with one.
+    pub(crate) fn footer_cache(&self) -> Option<&MetadataCache<EncodedFooter>> {
+        self.footers.as_deref()
     }
 
     /// The store that it lies in.

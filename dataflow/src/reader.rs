@@ -1,6 +1,8 @@
 //! The shard reader: canonical shards of a dataset, in order, on any worker. Each load unit is fetched and
 //! decoded once per call; the last shard of a range also takes the head of the unit after it.
 
+mod prefetch;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,17 +10,18 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
+use futures::{StreamExt, TryStreamExt};
 
-use crate::dataset::{Dataset, Source};
+use crate::dataset::{Dataset, Source, Unit};
 use crate::error::DataError;
 use crate::load::{AHEAD, Batches, Loader, Piece, Program};
 use crate::prepared::PreparedShard;
 use crate::rowwise::{self, BATCH_ROWS};
 use crate::stores::Stores;
 use crate::view::View;
+use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 
 /// Bytes of pages that a decoder has open at a time, over all columns.
 const MOST_PAGES: u64 = 64 << 20;
@@ -73,23 +76,30 @@ impl Reader {
 
     /// Most bytes that reading the shards of a range takes at a time, beside what becomes of them: the bytes of a row
     /// group as they are stored, its pages and batches under way, and the rows of a shard before and after they are
-    /// put together.
+    /// put together. For remote files, it includes the row groups that are prefetched.
     pub async fn working_bytes(&self, range: Range<u32>) -> Result<u64, DataError> {
         let dataset = &self.loader.dataset;
         let (size, wanted) = (dataset.most_rows(), dataset.rows_of(range));
-        let (mut first, mut most) = (0, 0);
+        let (mut first, mut units) = (0, Vec::new());
         for unit in &dataset.units {
             let rows = first..first + unit.rows;
             first = rows.end;
-            if rows.start >= wanted.end || rows.end <= wanted.start {
-                continue;
+            if rows.start < wanted.end && rows.end > wanted.start {
+                units.push(*unit);
             }
-            let (stored, plain) = self.loader.sizes(&self.program, unit).await?;
+        }
+        // The sizes are in the footers, which are read concurrently.
+        let measure = |unit: Unit| async move { self.loader.sizes(&self.program, &unit).await.map(|sizes| (unit, sizes)) };
+        let sizes: Vec<_> = futures::stream::iter(units).map(measure).buffered(PREFETCH_UNITS).try_collect().await?;
+        let (mut most, mut prefetched) = (0, 0);
+        for (at, (unit, (stored, plain))) in sizes.into_iter().enumerate() {
             let a_row = plain.div_ceil(unit.source_rows.max(1)) + size_of::<u128>() as u64;
             let in_flight = 2 * size + (AHEAD as u64 + 2) * BATCH_ROWS as u64;
             most = most.max(stored + plain.min(MOST_PAGES) + a_row * in_flight);
+            let remote = self.loader.estimate_remote_bytes(&self.program, &unit);
+            prefetched += remote.filter(|bytes| at > 0 && *bytes <= PREFETCH_BYTES).unwrap_or(0);
         }
-        Ok(most)
+        Ok(most + prefetched.min(PREFETCH_BYTES))
     }
 
     /// Shards of the range that exist, in order. The dataset must be counted.
@@ -107,11 +117,7 @@ struct Cursor {
     end: u32,
     /// Global number of the first row of `shard`.
     first: u64,
-    /// Global numbers of the rows that are still to be loaded.
-    rows: Range<u64>,
-    unit: usize,
-    /// Global number of the first row of `unit`.
-    unit_start: u64,
+    units: UnitQueue,
     batches: Option<Batches>,
     pending: VecDeque<Piece>,
     pending_rows: usize,
@@ -123,19 +129,8 @@ impl Cursor {
         let end = range.end.min(dataset.shards());
         let rows = dataset.rows_of(range.start..end);
         let first = rows.start;
-        Self {
-            loader,
-            program,
-            shard: range.start,
-            end,
-            first,
-            rows,
-            unit: 0,
-            unit_start: 0,
-            batches: None,
-            pending: VecDeque::new(),
-            pending_rows: 0,
-        }
+        let units = UnitQueue::new(Arc::clone(&loader), Arc::clone(&program), rows);
+        Self { loader, program, shard: range.start, end, first, units, batches: None, pending: VecDeque::new(), pending_rows: 0 }
     }
 
     async fn next(&mut self) -> Result<Option<PreparedShard>, DataError> {
@@ -161,30 +156,14 @@ impl Cursor {
     /// The next piece of the rows that are still to be loaded.
     async fn load(&mut self) -> Result<Piece, DataError> {
         loop {
-            if let Some(batches) = &mut self.batches {
-                if let Some(piece) = batches.next().await? {
-                    self.rows.start += piece.rows() as u64;
-                    return Ok(piece);
-                }
-                self.batches = None;
-                self.skip_unit();
+            if let Some(batches) = &mut self.batches
+                && let Some(piece) = batches.next().await?
+            {
+                return Ok(piece);
             }
-            let Some(unit) = self.loader.dataset.units.get(self.unit).copied() else {
-                return Err(DataError::internal("reader", "the load units hold fewer rows than the dataset"));
-            };
-            let end = self.unit_start + unit.rows;
-            if end <= self.rows.start {
-                self.skip_unit();
-                continue;
-            }
-            let wanted = self.rows.start - self.unit_start..self.rows.end.min(end) - self.unit_start;
-            self.batches = Some(self.loader.load(&self.program, unit, wanted).await?);
+            let too_few = || DataError::internal("reader", "the load units hold fewer rows than the dataset");
+            self.batches = Some(self.units.next().await?.ok_or_else(too_few)?);
         }
-    }
-
-    fn skip_unit(&mut self) {
-        self.unit_start += self.loader.dataset.units[self.unit].rows;
-        self.unit += 1;
     }
 
     /// Takes `rows` rows from the pending pieces.

@@ -7,13 +7,14 @@ mod federation;
 mod gcs;
 mod kinds;
 mod location;
+pub(crate) mod metadata_cache;
 mod patience;
 mod profile;
 mod s3;
 mod unsigned;
 mod web;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::path::{Component, Path as FsPath, PathBuf};
 use std::sync::Arc;
@@ -23,18 +24,22 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt;
 use object_store::path::Path;
-use object_store::{CopyMode, CopyOptions, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, WriteMultipart};
+use object_store::{
+    CopyMode, CopyOptions, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, WriteMultipart,
+};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use url::Position;
 
 use crate::confine::{self, Confined};
 use crate::error::DataError;
+use crate::parquet_file::{EncodedFooter, FooterSummary};
 use crate::scan::pinned;
 pub use dated::Dated;
 pub use kinds::Access;
 pub use location::is_remote;
 pub(crate) use location::{locate, root};
+use metadata_cache::MetadataCache;
 
 /// Bytes of a file that are sent at once, and pieces on their way at the same time.
 const PIECE: usize = 8 << 20;
@@ -43,6 +48,22 @@ const PIECES: usize = 4;
 /// How long a writer waits whom the store refused for another one's sake: first, and at most.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_CONFLICT: Duration = Duration::from_secs(3);
+
+/// The size of the cache of encoded Parquet footers: about 5,000 files of 30 columns and one row group.
+const FOOTER_CACHE_BYTES: usize = 32 << 20;
+/// The size of the cache of table summaries, which only processes that plan queries fill.
+const SUMMARY_CACHE_BYTES: usize = 64 << 20;
+
+/// The result of listing a folder.
+#[derive(Debug, Default)]
+pub(crate) struct FolderListing {
+    /// The canonical locations of the files, in byte order.
+    pub(crate) files: Vec<String>,
+    /// Symlinks that lead out of the allowed folders, each with whether it leads to a folder.
+    pub(crate) leaving: Vec<(String, bool)>,
+    /// The metadata of the files by location. It is empty for a local folder.
+    pub(crate) objects: HashMap<String, ObjectMeta>,
+}
 
 /// Which locations a process may read and write.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +123,8 @@ struct Inner {
     local: Arc<dyn ObjectStore>,
     /// By canonical scheme and place.
     remotes: BTreeMap<String, Bucket>,
+    footers: Arc<MetadataCache<EncodedFooter>>,
+    summaries: MetadataCache<FooterSummary>,
 }
 
 #[derive(Debug)]
@@ -134,7 +157,11 @@ impl Stores {
             remotes.insert(root, Bucket { store, prefixes });
         }
         let local: Arc<dyn ObjectStore> = Arc::new(Confined::local(roots.clone()));
-        Ok(Self { inner: Arc::new(Inner { roots, remedy: options.remedy, local, remotes }), read: Arc::default() })
+        let (footers, summaries) = (Arc::new(MetadataCache::new(FOOTER_CACHE_BYTES)), MetadataCache::new(SUMMARY_CACHE_BYTES));
+        Ok(Self {
+            inner: Arc::new(Inner { roots, remedy: options.remedy, local, remotes, footers, summaries }),
+            read: Arc::default(),
+        })
     }
 
     /// The same stores with a meter of their own.
@@ -150,6 +177,16 @@ impl Stores {
     /// Where reads of pinned input are counted.
     pub(crate) fn meter(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.read)
+    }
+
+    /// Returns the cache of the footers of remote Parquet files.
+    pub(crate) fn footer_cache(&self) -> Arc<MetadataCache<EncodedFooter>> {
+        Arc::clone(&self.inner.footers)
+    }
+
+    /// Returns the cache of the footer summaries of remote Parquet tables.
+    pub(crate) fn summary_cache(&self) -> &MetadataCache<FooterSummary> {
+        &self.inner.summaries
     }
 
     /// Store and path of a location: an absolute path, a `file://` URL or the URL of an object store. Symlinks of a local
@@ -380,15 +417,20 @@ impl Stores {
 
     /// Canonical locations of all objects below a folder, in byte order; empty where there is no such folder.
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, DataError> {
+        Ok(self.list_objects(folder).await?.into_iter().map(|(location, _)| location).collect())
+    }
+
+    /// Returns the locations of [`Stores::list`] with their metadata.
+    async fn list_objects(&self, folder: &str) -> Result<Vec<(String, ObjectMeta)>, DataError> {
         let (store, path) = self.resolve(folder)?;
         let metas: Vec<_> = store.list(Some(&path)).try_collect().await.map_err(|e| DataError::store("list", folder, e))?;
-        let mut found: Vec<_> = metas.iter().map(|meta| (locate(folder, &meta.location), meta.size)).collect();
-        found.sort();
+        let mut found: Vec<_> = metas.into_iter().map(|meta| (locate(folder, &meta.location), meta)).collect();
+        found.sort_by(|(a, a_meta), (b, b_meta)| (a, a_meta.size).cmp(&(b, b_meta.size)));
         // Hadoop leaves an empty object in the place of a folder.
         let is_folder = |at: usize| {
-            let (name, size) = &found[at];
+            let (name, meta) = &found[at];
             let below = format!("{name}/");
-            *size == 0
+            meta.size == 0
                 && (found[at + 1..]
                     .iter()
                     .take_while(|(other, _)| other.starts_with(name.as_str()))
@@ -397,25 +439,28 @@ impl Stores {
         };
         let folders: Vec<bool> = (0..found.len()).map(is_folder).collect();
         let mut files = Vec::new();
-        for ((name, size), is_folder) in found.into_iter().zip(folders) {
+        for ((name, meta), is_folder) in found.into_iter().zip(folders) {
             // The name of such an object ends with a slash, which is not listed: there is no object without it. Notes of tools,
             // such as `_SUCCESS`, are as empty, and one stands in each folder.
             let may_be =
-                !is_folder && size == 0 && is_remote(&name) && !name.rsplit('/').next().is_some_and(|n| n.starts_with('_'));
+                !is_folder && meta.size == 0 && is_remote(&name) && !name.rsplit('/').next().is_some_and(|n| n.starts_with('_'));
             let is_marker = is_folder || may_be && self.size(&name).await?.is_none();
-            files.extend((!is_marker).then_some(name));
+            files.extend((!is_marker).then_some((name, meta)));
         }
         Ok(files)
     }
 
-    /// As [`Stores::list`], beside it symlinks that lead out of the allowed folders, each with whether it leads to a
-    /// folder: whether they matter is for the caller to say.
-    pub(crate) async fn list_with_leaving(&self, folder: &str) -> Result<(Vec<String>, Vec<(String, bool)>), DataError> {
-        let Some(walked) = self.walk(folder).await? else { return Ok((self.list(folder).await?, Vec::new())) };
+    /// Lists the files of a table's folder. The caller decides whether symlinks that leave the allowed folders matter.
+    pub(crate) async fn list_with_leaving(&self, folder: &str) -> Result<FolderListing, DataError> {
+        let Some(walked) = self.walk(folder).await? else {
+            let objects = self.list_objects(folder).await?;
+            let files = objects.iter().map(|(location, _)| location.clone()).collect();
+            return Ok(FolderListing { files, leaving: Vec::new(), objects: objects.into_iter().collect() });
+        };
         let mut files: Vec<_> = walked.files.iter().map(|file| locate(folder, file)).collect();
         files.sort();
         let leaving = walked.leaving.iter().map(|(link, is_folder)| (locate(folder, link), *is_folder));
-        Ok((files, leaving.collect()))
+        Ok(FolderListing { files, leaving: leaving.collect(), objects: HashMap::new() })
     }
 
     /// What lies below a folder of this machine; nothing for other stores.

@@ -4,11 +4,11 @@
 mod columns;
 mod files;
 mod lake;
+mod listing;
 mod partitions;
 mod pruning;
 
 use arrow::datatypes::{DataType, SchemaRef};
-use futures::{StreamExt, TryStreamExt};
 use sheaf_job::{Format, JobError, Table};
 
 use crate::dataset::{QueryTable, Source, Stated, Surveyed, Unit};
@@ -22,6 +22,7 @@ use crate::types::{self, ColumnSpec};
 pub(crate) use columns::{Merged, common, merged};
 use files::find;
 pub(crate) use files::is_allowed;
+use listing::pin;
 pub(crate) use partitions::{Partitions, folders};
 use pruning::Sieve;
 pub(crate) use pruning::{Question, open_for};
@@ -115,7 +116,7 @@ async fn open_some(stores: &Stores, table: &Table, sieve: Option<&Sieve<'_>>) ->
     if let Some(sieve) = sieve {
         let all = Partitions::of(paths.iter().copied(), in_paths.clone());
         if let Some(passed) = sieve.passed(stores, &all).await {
-            let files = pin(stores, pruning::only(listed.files.clone(), &passed)).await?;
+            let files = pin(stores, pruning::only(listed.files.clone(), &passed), &listed.objects).await?;
             let left_out = paths.len() - files.len();
             let open = format.open(stores, files, &of_files, &at).await.ok();
             some = open.filter(|open| pruning::stands_alone(open, table, &in_paths)).map(|open| (open, left_out));
@@ -124,7 +125,7 @@ async fn open_some(stores: &Stores, table: &Table, sieve: Option<&Sieve<'_>>) ->
     let (mut open, left_out) = match some {
         Some(some) => some,
         None => {
-            let files = pin(stores, listed.files).await?;
+            let files = pin(stores, listed.files, &listed.objects).await?;
             (format.open(stores, files, &of_files, &at).await?, 0)
         }
     };
@@ -142,15 +143,6 @@ async fn open_some(stores: &Stores, table: &Table, sieve: Option<&Sieve<'_>>) ->
     }
     open.warnings.extend(warnings.into_values().chain(listed.left_out).map(|warning| format!("{at}: {warning}")));
     Ok((open.with_partitions(&in_paths), left_out))
-}
-
-/// Pins files, each a location and a path below the table's root.
-async fn pin(stores: &Stores, files: Vec<(String, String)>) -> Result<Vec<PinnedFile>, DataError> {
-    let pins = futures::stream::iter(files.into_iter().map(|(location, path)| {
-        let stores = stores.clone();
-        async move { PinnedFile::pin(&stores, &location, path).await }
-    }));
-    pins.buffered(PARALLEL).try_collect().await
 }
 
 /// Opens the files of a table that was pinned before.

@@ -3,20 +3,18 @@
 use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::logical_expr::Expr;
-use futures::{StreamExt, TryStreamExt};
 use sheaf_job::{Format, JobError, Table};
 
 use super::FileFormat;
-use crate::dataset::{QueryTable, Source, Surveyed, Unit};
+use crate::dataset::{QueryTable, Source, Surveyed};
 use crate::delta::Rewritten;
 use crate::error::DataError;
-use crate::parquet_file::ParquetFile;
+use crate::parquet_file::{FooterSummary, ParquetFile};
 use crate::pin::PinnedFile;
 use crate::scan::{Facts, Pinned, Scanned};
 use crate::stores::Stores;
-use crate::table::{Merged, OpenTable, PARALLEL, Partitions, merged};
+use crate::table::{Merged, OpenTable, Partitions, merged};
 use crate::text::Packing;
-use crate::types::ColumnSpec;
 
 pub(super) struct Parquet;
 
@@ -44,24 +42,13 @@ async fn open_parquet(stores: &Stores, mut files: Vec<PinnedFile>, table: &Table
         let error = JobError::at(format!("{at}.schema"), "a Parquet table has the types of its files");
         return Err(error.hint("CAST in prepare").into());
     }
-    let opens =
-        futures::stream::iter(files.clone().into_iter().map(|file| async move { ParquetFile::open(stores, &file).await }));
-    let opened: Vec<_> = opens.buffered(PARALLEL).try_collect().await?;
-    let (mut found, mut units) = (Vec::with_capacity(files.len()), Vec::new());
-    for (i, (file, parquet)) in files.iter().zip(&opened).enumerate() {
-        found.push((file, specs(parquet)));
-        let mut first_row = 0;
-        for (group, rows) in parquet.row_groups().enumerate() {
-            units.push(Unit { file: i as u32, group: group as u32, first_row, source_rows: rows, rows });
-            first_row += rows;
-        }
-    }
+    let footers = FooterSummary::read_cached(stores, &files).await?;
+    let found: Vec<_> = files.iter().zip(&footers.file_columns).map(|(file, columns)| (file, &columns[..])).collect();
     let Merged { columns, is_uneven, warnings } = merged(&found)?;
-    let twins = opened.first().map(twins).unwrap_or_default();
+    let twins = footers.first().map(twins).unwrap_or_default();
     let warnings = twins.into_iter().chain(warnings).map(|warning| format!("{at}: {warning}")).collect();
-    let is_retyped = opened.iter().any(ParquetFile::is_retyped);
-    let mut facts =
-        if is_uneven { Facts::Rows { rows: units.iter().map(|unit| unit.rows).sum() } } else { Facts::Parquet(opened) };
+    let (units, rows, is_retyped) = (footers.units.clone(), footers.rows(), footers.is_retyped);
+    let facts = if is_uneven || is_retyped { Facts::Rows { rows } } else { Facts::Parquet(footers) };
     let (mut source, partitions, format) = (Source::Parquet, Partitions::default(), Format::Parquet);
     if is_retyped {
         // The engine's own reader would take the file's types.
@@ -69,13 +56,8 @@ async fn open_parquet(stores: &Stores, mut files: Vec<PinnedFile>, table: &Table
         files
             .iter_mut()
             .for_each(|file| file.packing = Some(Packing { rewritten: Some(Rewritten::default()), ..Packing::default() }));
-        facts = Facts::Rows { rows: units.iter().map(|unit| unit.rows).sum() };
     }
     Ok(OpenTable { format, source, files, columns, units, partitions, is_stated: false, is_uneven, facts, warnings })
-}
-
-fn specs(file: &ParquetFile) -> Vec<ColumnSpec> {
-    file.names().into_iter().enumerate().map(|(at, name)| ColumnSpec { name, kind: file.kind(at) }).collect()
 }
 
 /// What is to be said of columns whose names stand twice.

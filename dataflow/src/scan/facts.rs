@@ -2,14 +2,15 @@
 //! may skip or split by. Only the number of rows is exact: an answer never comes from a footer's least and greatest
 //! values, which leave out NaN and may be cut.
 
+use std::sync::Arc;
+
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, DataFusionError, Statistics};
 use datafusion::datasource::physical_plan::parquet::metadata::DFParquetMetadata;
-use parquet::file::metadata::ParquetMetaData;
 
 use crate::error::DataError;
-use crate::parquet_file::{ParquetFile, find_leaves};
+use crate::parquet_file::{FooterSummary, ParquetFile};
 use crate::text::Scan;
 use crate::types::{self, ColumnSpec};
 
@@ -17,8 +18,8 @@ use crate::types::{self, ColumnSpec};
 /// thousands of files and columns need not pay for what it does not use.
 #[derive(Debug, Clone)]
 pub(crate) enum Facts {
-    /// The footers of all files.
-    Parquet(Vec<ParquetFile>),
+    /// The summary of the footers of all files.
+    Parquet(Arc<FooterSummary>),
     /// Files of which nothing is known by column: their format does not tell, or their columns differ.
     Rows {
         /// Rows of all files.
@@ -59,7 +60,7 @@ impl Facts {
     /// Nulls of each column, where all files tell.
     pub(crate) fn nulls(&self, columns: usize) -> Vec<Option<u64>> {
         match self {
-            Self::Parquet(files) => (0..columns).map(|i| files.iter().map(|file| nulls(file.metadata(), i)).sum()).collect(),
+            Self::Parquet(footers) => (0..columns).map(|i| footers.columns.get(i)?.nulls).collect(),
             Self::Rows { .. } => vec![None; columns],
             Self::Text { nulls, .. } => (0..columns).map(|i| nulls.get(i).copied()).collect(),
         }
@@ -69,11 +70,8 @@ impl Facts {
     pub(super) fn known(&self, columns: &[ColumnSpec], in_paths: usize) -> Result<Known, DataError> {
         let schema = types::schema(columns);
         match self {
-            Self::Parquet(files) if in_paths == 0 => of_parquet(files, &schema),
-            Self::Parquet(files) => {
-                let rows = files.iter().flat_map(ParquetFile::row_groups).sum();
-                Ok(Known::rows_alone(rows, &schema, true))
-            }
+            Self::Parquet(footers) if in_paths == 0 => of_parquet(footers, &schema),
+            Self::Parquet(footers) => Ok(Known::rows_alone(footers.rows(), &schema, true)),
             Self::Rows { rows } => Ok(Known::rows_alone(*rows, &schema, true)),
             Self::Text { rows, splittable, .. } => Ok(Known::rows_alone(*rows, &schema, *splittable)),
         }
@@ -89,19 +87,38 @@ impl Known {
     }
 }
 
-fn of_parquet(files: &[ParquetFile], schema: &SchemaRef) -> Result<Known, DataError> {
-    let known = files.iter().map(|file| of_file(file, schema)).collect::<Result<Vec<_>, _>>();
+fn of_parquet(footers: &FooterSummary, schema: &SchemaRef) -> Result<Known, DataError> {
+    let known = footers.iter().map(|file| of_file(file, schema)).collect::<Result<Vec<_>, _>>();
     let merged = known.and_then(|known| match known.is_empty() {
         true => Ok(Statistics::new_unknown(schema)),
         false => Statistics::try_merge_iter(&known, schema),
     });
-    let statistics = merged.map_err(|e| DataError::internal("footers of Parquet files", e.strip_backtrace()))?;
+    let mut statistics = merged.map_err(|e| DataError::internal("footers of Parquet files", e.strip_backtrace()))?;
+    if footers.iter().len() < footers.file_columns.len() {
+        extrapolate(&mut statistics, footers);
+    }
     let prunable = schema.fields().iter().enumerate().map(|(i, field)| {
-        let is_stored_so = files.iter().all(|file| types::source_type(file.schema().field(i).data_type()).is_some());
         let is_ordered = !field.data_type().is_floating() && !field.data_type().is_null() && !field.data_type().is_nested();
-        is_stored_so && is_ordered && files.iter().all(|file| !misleads(file.metadata(), i))
+        is_ordered && footers.columns.get(i).is_some_and(|column| column.has_reliable_statistics)
     });
     Ok(Known { statistics, prunable: prunable.collect(), splittable: true })
+}
+
+/// Scales the statistics of the sampled footers up to the whole table. The bounds remain those of the sample.
+fn extrapolate(statistics: &mut Statistics, footers: &FooterSummary) {
+    let sampled_rows: u64 = footers.iter().flat_map(ParquetFile::row_groups).sum();
+    let factor = footers.rows() as f64 / sampled_rows as f64;
+    let scale = |size: Precision<usize>| match size.get_value() {
+        Some(size) if sampled_rows > 0 => Precision::Inexact((*size as f64 * factor) as usize),
+        _ => Precision::Absent,
+    };
+    statistics.num_rows = usize::try_from(footers.rows()).map_or(Precision::Absent, Precision::Exact);
+    statistics.total_byte_size = scale(statistics.total_byte_size);
+    for (column, summary) in statistics.column_statistics.iter_mut().zip(&footers.columns) {
+        column.byte_size = scale(column.byte_size);
+        column.null_count = summary.nulls.map_or(Precision::Absent, |nulls| Precision::Inexact(nulls as usize));
+        (column.sum_value, column.distinct_count) = (Precision::Absent, Precision::Absent);
+    }
 }
 
 /// Statistics of one file: rows exact, the rest as estimates where it can be trusted as such.
@@ -130,19 +147,4 @@ fn with_real_bounds(column: ColumnStatistics) -> ColumnStatistics {
     let bounds = column.min_value.get_value().zip(column.max_value.get_value());
     let is_real = bounds.is_some_and(|(least, most)| !least.is_null() && !most.is_null() && least <= most);
     if is_real { column } else { without_bounds(column) }
-}
-
-/// Nulls of a column in one file, where every row group tells and the column is a plain one.
-fn nulls(footer: &ParquetMetaData, column: usize) -> Option<u64> {
-    let mut leaves = find_leaves(footer, column);
-    let (leaf, None) = (leaves.next()?, leaves.next()) else { return None };
-    footer.row_groups().iter().map(|group| group.column(leaf).statistics()?.null_count_opt()).sum()
-}
-
-/// True where some row group keeps bounds of a column in the form whose order is not defined, or without a number of nulls: the
-/// engine takes that for none.
-fn misleads(footer: &ParquetMetaData, column: usize) -> bool {
-    let leaves = find_leaves(footer, column);
-    let mut chunks = footer.row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
-    chunks.any(|chunk| chunk.statistics().is_some_and(|s| s.is_min_max_deprecated() || s.null_count_opt().is_none()))
 }

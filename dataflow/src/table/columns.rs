@@ -22,14 +22,14 @@ pub(crate) struct Merged {
 }
 
 /// Merges the columns of files, the first file's first.
-pub(crate) fn merged(files: &[(&PinnedFile, Vec<ColumnSpec>)]) -> Result<Merged, DataError> {
+pub(crate) fn merged(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Merged, DataError> {
     let Some(((first, columns), rest)) = files.split_first() else { return Ok(Merged::default()) };
-    let mut columns = columns.clone();
+    let mut columns = columns.to_vec();
     // The position of each column, and the number of files that have it.
     let mut places: HashMap<String, (usize, usize)> =
         columns.iter().enumerate().map(|(at, column)| (column.name.clone(), (at, 1))).collect();
     for (file, found) in rest {
-        for column in found {
+        for column in *found {
             let Some((at, count)) = places.get_mut(&column.name) else {
                 places.insert(column.name.clone(), (columns.len(), 1));
                 columns.push(column.clone());
@@ -46,7 +46,7 @@ pub(crate) fn merged(files: &[(&PinnedFile, Vec<ColumnSpec>)]) -> Result<Merged,
             })?;
         }
     }
-    let is_uneven = files.iter().any(|(_, found)| *found != columns);
+    let is_uneven = files.iter().any(|(_, found)| *found != columns.as_slice());
     let lacking = |column: &&ColumnSpec| files.len().saturating_sub(places.get(&column.name).map_or(0, |(_, count)| *count));
     let warnings =
         columns.iter().filter(|_| is_uneven).map(|column| (column, lacking(&column))).filter(|(_, lacking)| *lacking > 0);

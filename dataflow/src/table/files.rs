@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use sheaf_job::reading::Rules;
 use sheaf_job::{Format, JobError, Table};
 
+use super::listing::ListedObjects;
 use crate::error::DataError;
-use crate::stores::{self, Stores};
+use crate::stores::{self, FolderListing, Stores};
 use unsupported::find_unsupported;
 
 /// The files of a table.
@@ -18,6 +19,8 @@ pub(super) struct Listed {
     pub(super) root: String,
     /// (canonical location, path below the root), in byte order of the path.
     pub(super) files: Vec<(String, String)>,
+    /// The metadata that an object store listed with the files.
+    pub(super) objects: ListedObjects,
     /// What is said of files beside them that are none of the table's.
     pub(super) left_out: Option<String>,
 }
@@ -62,17 +65,17 @@ pub(super) async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Lis
         None => None,
         Some(p) => Some(glob::Pattern::new(p).map_err(|e| JobError::at(at, format!("`{p}` is not a glob: {e}")))?),
     };
-    let (listed, leaving) = match stores.list_with_leaving(&root).await {
+    let FolderListing { files: listed, leaving, objects } = match stores.list_with_leaving(&root).await {
         // One file may be readable where nothing may be listed, or nothing can be.
         Err(_) if stores::is_remote(&root) && matcher.is_none() && stores.size(&root).await.is_ok_and(|size| size.is_some()) => {
-            Default::default()
+            FolderListing::default()
         }
         listed => listed.map_err(refused)?,
     };
     if listed.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(refused)?.is_some() {
         let name = given_name(base, &root);
         let format = format_of(&[&name], table, at)?;
-        return Ok(Listed { format, files: vec![(root.clone(), name)], root, left_out: None });
+        return Ok(Listed { format, files: vec![(root.clone(), name)], root, objects, left_out: None });
     }
     let lake = lake(stores, &listed, &root).await;
     if matcher.is_none()
@@ -84,7 +87,7 @@ pub(super) async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Lis
                 .hint("its log says which of the files count: write its rows out as plain Parquet files, and name their folder")
                 .into());
         };
-        return Ok(Listed { format: Format::Delta, root, files: Vec::new(), left_out: None });
+        return Ok(Listed { format: Format::Delta, root, files: Vec::new(), objects, left_out: None });
     }
     if table.format == Some(Format::Delta) {
         return Err(JobError::at(at, format!("{} is no folder with a `_delta_log`", table.path)).into());
@@ -117,7 +120,7 @@ pub(super) async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Lis
     let format = format_of(&names, table, at)?;
     let others: Vec<&str> = others.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules)).collect();
     let left_out = (matcher.is_none() && !others.is_empty()).then(|| left_out(&others)).or_else(|| lake.map(past_log));
-    Ok(Listed { format, root, files, left_out })
+    Ok(Listed { format, root, files, objects, left_out })
 }
 
 /// Tables whose folders also hold files that do not count any more.
@@ -242,7 +245,7 @@ async fn split_at_glob<'a>(stores: &Stores, path: &'a str) -> (&'a str, Option<&
 /// What cannot be looked at is as good as absent: the path is then judged as a glob.
 async fn exists(stores: &Stores, location: &str) -> bool {
     let is_file = stores.size(location).await.is_ok_and(|size| size.is_some());
-    is_file || stores.list_with_leaving(location).await.is_ok_and(|(files, leaving)| !files.is_empty() || !leaving.is_empty())
+    is_file || stores.list_with_leaving(location).await.is_ok_and(|found| !found.files.is_empty() || !found.leaving.is_empty())
 }
 
 /// The part of a path before the first segment with a wildcard from byte `from` on, and the rest.

@@ -1,0 +1,90 @@
+//! Prefetches the row groups that hold a range of rows, so that small remote files do not cost a round trip each.
+//!
+//! Only the stored bytes are fetched ahead. Row groups are decoded in order, and an error is reported when its row group
+//! is reached. Local files are not prefetched.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::dataset::Unit;
+use crate::error::DataError;
+use crate::load::{Batches, DecodeJob, Loader, Program};
+
+/// The maximum number of row groups or footers that one reader fetches ahead.
+pub(crate) const PREFETCH_UNITS: usize = 16;
+
+/// The maximum size of the row groups that one reader fetches ahead. For larger ones, latency hardly matters.
+pub(crate) const PREFETCH_BYTES: u64 = 16 << 20;
+
+/// A fetch that was started ahead of its use.
+struct PendingFetch {
+    task: AbortOnDropHandle<Result<DecodeJob, DataError>>,
+    bytes: u64,
+}
+
+/// The load units of a range of rows, in order. Dropping it cancels the pending fetches.
+pub(crate) struct UnitQueue {
+    loader: Arc<Loader>,
+    program: Arc<Program>,
+    /// The global numbers of the rows that have not been requested yet.
+    rows: Range<u64>,
+    /// The index of the next unit, and the global number of its first row.
+    unit: usize,
+    unit_start: u64,
+    pending: VecDeque<PendingFetch>,
+}
+
+impl UnitQueue {
+    /// Creates the queue. Nothing is fetched yet.
+    pub(crate) fn new(loader: Arc<Loader>, program: Arc<Program>, rows: Range<u64>) -> Self {
+        Self { loader, program, rows, unit: 0, unit_start: 0, pending: VecDeque::new() }
+    }
+
+    /// Starts to decode the next unit. Returns `None` after the last one.
+    pub(crate) async fn next(&mut self) -> Result<Option<Batches>, DataError> {
+        let job = match self.pending.pop_front() {
+            Some(PendingFetch { task, .. }) => {
+                self.prefetch();
+                task.await.map_err(|e| DataError::internal("prefetch", e))??
+            }
+            None => {
+                let Some((unit, wanted)) = self.peek() else { return Ok(None) };
+                self.rows.start += wanted.end - wanted.start;
+                self.prefetch();
+                self.loader.fetch(&self.program, unit, wanted).await?
+            }
+        };
+        Ok(Some(Batches::spawn(job)))
+    }
+
+    /// Starts fetches until a limit is reached.
+    fn prefetch(&mut self) {
+        while self.pending.len() < PREFETCH_UNITS {
+            let Some((unit, wanted)) = self.peek() else { return };
+            let Some(bytes) = self.loader.estimate_remote_bytes(&self.program, &unit) else { return };
+            if bytes.saturating_add(self.pending.iter().map(|fetch| fetch.bytes).sum()) > PREFETCH_BYTES {
+                return;
+            }
+            self.rows.start += wanted.end - wanted.start;
+            let (loader, program) = (Arc::clone(&self.loader), Arc::clone(&self.program));
+            let task = tokio::spawn(async move { loader.fetch(&program, unit, wanted).await });
+            self.pending.push_back(PendingFetch { task: AbortOnDropHandle::new(task), bytes });
+        }
+    }
+
+    /// Returns the first unit that has not been requested, and the wanted rows within it.
+    fn peek(&mut self) -> Option<(Unit, Range<u64>)> {
+        while !self.rows.is_empty() {
+            let unit = *self.loader.dataset.units.get(self.unit)?;
+            let end = self.unit_start + unit.rows;
+            if end > self.rows.start {
+                return Some((unit, self.rows.start - self.unit_start..self.rows.end.min(end) - self.unit_start));
+            }
+            (self.unit, self.unit_start) = (self.unit + 1, end);
+        }
+        None
+    }
+}
