@@ -4,6 +4,7 @@
 mod general;
 mod libsvm;
 mod lone;
+mod removed_columns;
 
 use std::sync::Arc;
 
@@ -144,7 +145,10 @@ impl Read {
                 return Err(JobError::at(format!("tables.{}", table.name), "the table name stands twice").into());
             }
         }
-        let of_files: Vec<_> = job.tables.iter().filter(|table| table.sql.is_none()).collect();
+        let removed = removed_columns::find_names(job);
+        let of_files = job.tables.iter().filter(|table| table.sql.is_none());
+        let of_files: Vec<_> = of_files.map(|table| sheaf_job::Table { removed: removed.clone(), ..table.clone() }).collect();
+        let of_files: Vec<_> = of_files.iter().collect();
         let question = Question { sql: &query.text, views: &query.views, params: &job.params, now_ns, whole: checked(job) };
         let mut open = table::open_for(stores, &of_files, &question).await?;
         libsvm::add_absent_features(job, &mut open);

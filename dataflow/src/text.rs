@@ -65,6 +65,8 @@ pub(crate) struct Wanted {
     pub(crate) declared: BTreeMap<String, DataType>,
     /// Types that a model's training found: they hold where all values can be read so.
     pub(crate) known: BTreeMap<String, DataType>,
+    /// The column names that the job ignores, drops or excludes.
+    pub(crate) removed: Vec<String>,
 }
 
 impl Wanted {
@@ -73,9 +75,9 @@ impl Wanted {
         self.declared.contains_key(name)
     }
 
-    /// Returns whether the job declares the column, or the model was trained on a table that had it.
+    /// Returns whether the job declares or removes the column, or the model was trained on a table that had it.
     pub(crate) fn mentions(&self, name: &str) -> bool {
-        self.declared(name) || self.known.contains_key(name)
+        self.declared(name) || self.known.contains_key(name) || self.removed.iter().any(|removed| removed == name)
     }
 
     /// The type of a column whose values were seen.

@@ -188,6 +188,9 @@ pub struct Table {
     /// It takes the place of the table of the same name for all that stand behind it. Nobody can say so in a job.
     #[serde(skip)]
     pub again: bool,
+    /// The column names that the job ignores, drops or excludes. The planner sets them; a job file cannot.
+    #[serde(skip)]
+    pub removed: Vec<String>,
     /// By which rules the files are read; nobody writes it in a job file.
     #[serde(default = "Rules::first", skip_serializing_if = "Rules::is_first")]
     pub rules: Rules,

@@ -115,6 +115,18 @@ class NestedJson(FormatCase):
         expected = [dict(zip(expected.columns, row, strict=True)) for row in expected.fetchall()]
         self.assertEqual(self.query("SELECT * FROM t ORDER BY id", "users")[0], expected)
 
+    def test_a_job_may_still_remove_the_column_of_a_null_object(self):
+        self.put("people.jsonl", '{"id": 1, "user": null}\n{"id": 2, "user": {"age": 3}}')
+        for sections in [
+            {"columns": {"ignore": "user"}},
+            {"features": [{"drop": "user"}]},
+            {"prepare": 'SELECT * EXCLUDE (id, "user") FROM t'},
+            {"prepare": "SELECT * EXCEPT (user) FROM t"},
+        ]:
+            with self.subTest(sections):
+                self.write("people", tables={"t": "people.jsonl"}, **sections)
+                self.assertIn("user_age", [column["name"] for column in self.ask("plan people.yaml")["columns"]])
+
     def test_flat_null_column_and_mixed_field_are_kept(self):
         self.put("flat.jsonl", '{"a": null, "a_b": 1, "c": "none"}\n{"a": null, "a_b": 2, "c": {"d": 3}}')
         columns = self.ask("data schema flat.jsonl")["columns"]

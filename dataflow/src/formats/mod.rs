@@ -139,7 +139,7 @@ pub(crate) fn wanted(table: &Table, at: &str) -> Result<Wanted, JobError> {
         declared.insert(name.clone(), data_type);
     }
     let known = table.types.iter().filter_map(|(name, kind)| Some((name.clone(), types::parse(kind)?))).collect();
-    Ok(Wanted { declared, known })
+    Ok(Wanted { declared, known, removed: table.removed.clone() })
 }
 
 /// Rows that are decoded at once.

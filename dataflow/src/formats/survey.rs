@@ -106,7 +106,7 @@ pub(crate) async fn survey(
         }
     }
     // `"user": null` stands for a missing object where other records have `"user": {"age": 3}`. It makes `user_age` null and
-    // is not a column of its own, unless the job or the model that is being scored asks for one.
+    // is not a column of its own, unless the job names it or the model that is being scored had it.
     columns.retain(|column| column.has_values || !objects.contains(&column.name) || wanted.mentions(&column.name));
     // Types that a job declares are for values whose type the files leave open.
     if let Some(column) = columns.iter().find(|c| matches!(c.values, Values::Typed(_)) && wanted.declared(&c.name)) {
