@@ -134,7 +134,9 @@ pub fn in_our_words(text: &str) -> String {
     let first = ["Error during planning: ", "Schema error: ", "Arrow error: ", "sql parser error: "]
         .iter()
         .fold(first, |t, prefix| t.strip_prefix(prefix).unwrap_or(t));
-    if first.contains("does not support logical expression") && (first.contains("Subquery") || first.contains("OuterReference")) {
+    if first.contains("does not support logical expression")
+        && ["Subquery", "Exists", "OuterReference"].iter().any(|name| first.contains(name))
+    {
         return "a subquery that refers to the outer query in this way is not supported yet: write it as a join, or with a window"
             .to_owned();
     }

@@ -27,6 +27,7 @@
 //! | `version()`, `input_file_name()`, `file_row_index()` | refused: they speak of the program and of where files lie | `volatile` |
 //! | intervals | compared by their length | `intervals` |
 //! | dates and times of any year | compared with nanoseconds without an error | `times` |
+//! | a number that is cast to TIMESTAMP | seconds since 1970, whatever its type | `times` |
 //! | `+ - * / %` of numbers | overflow is an error; one NaN, above all numbers | `arithmetic` |
 //! | subqueries as values | one value each, or an error | `subqueries` |
 //! | correlated and lateral subqueries | rewritten so that DataFusion decorrelates them correctly, or rejected | `correlation`, `correlated_aggregates` |
@@ -107,6 +108,7 @@ pub(super) fn as_sql_has_it(plan: LogicalPlan, path: &str) -> Result<LogicalPlan
 fn as_meant(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     pitfalls::check(&expr, schema)?;
     let expr = intervals::compared(expr, schema)?.transform_data(|expr| times::compared(expr, schema))?;
+    let expr = expr.transform_data(|expr| times::cast_numbers_as_seconds(expr, schema))?;
     expr.transform_data(|expr| arithmetic::checked(expr, schema))?.transform_data(struct_fields::guard_accesses)
 }
 

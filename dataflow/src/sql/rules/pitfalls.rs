@@ -4,7 +4,7 @@
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::expr::{BinaryExpr, ScalarFunction};
+use datafusion::logical_expr::expr::{BinaryExpr, Case, InSubquery, ScalarFunction, SetComparison};
 use datafusion::logical_expr::{Expr, ExprSchemable, Operator};
 
 use super::intervals::compares;
@@ -47,6 +47,16 @@ pub(super) fn check(expr: &Expr, schema: &DFSchema) -> Result<()> {
                 check_comparison(&between.expr, &between.high, schema)?;
             }
             Expr::InList(list) => list.list.iter().try_for_each(|item| check_comparison(&list.expr, item, schema))?,
+            Expr::Case(Case { expr: Some(value), when_then_expr, .. }) => {
+                when_then_expr.iter().try_for_each(|(when, _)| check_comparison(value, when, schema))?;
+            }
+            Expr::InSubquery(InSubquery { expr: value, subquery, .. })
+            | Expr::SetComparison(SetComparison { expr: value, subquery, .. }) => {
+                let members = subquery.subquery.schema();
+                if let Some(member) = members.iter().next() {
+                    check_types((value.as_ref(), schema), (&Expr::from(member), members.as_ref()))?;
+                }
+            }
             Expr::ScalarFunction(call) => check_call(call)?,
             _ => {}
         }
@@ -57,9 +67,14 @@ pub(super) fn check(expr: &Expr, schema: &DFSchema) -> Result<()> {
 
 /// Rejects a comparison of a date with an integer, which DataFusion reads as days since 1970.
 fn check_comparison(left: &Expr, right: &Expr, schema: &DFSchema) -> Result<()> {
-    for (date, number) in [(left, right), (right, left)] {
-        let is_date = matches!(date.get_type(schema), Ok(DataType::Date32 | DataType::Date64));
-        if is_date && number.get_type(schema).is_ok_and(|kind| kind.is_integer()) {
+    check_types((left, schema), (right, schema))
+}
+
+/// Does the same as [`check_comparison`] for operands that each have their own schema.
+fn check_types(left: (&Expr, &DFSchema), right: (&Expr, &DFSchema)) -> Result<()> {
+    for ((date, date_schema), (number, number_schema)) in [(left, right), (right, left)] {
+        let is_date = matches!(date.get_type(date_schema), Ok(DataType::Date32 | DataType::Date64));
+        if is_date && number.get_type(number_schema).is_ok_and(|kind| kind.is_integer()) {
             return refuse(
                 format!("the date `{}` is compared with the number `{}`", date.human_display(), number.human_display()),
                 "write a date in quotes, as in DATE '2024-01-31'; CAST(date AS INT) gives the days since 1970",

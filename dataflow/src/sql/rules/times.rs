@@ -1,11 +1,15 @@
 //! Dates and times of any year are compared with nanoseconds, which reach from 1677 to 2262 only: the engine would turn all of them
 //! into nanoseconds, and fail at a contract that ends in 9999.
+//!
+//! A number that is cast to TIMESTAMP counts seconds since 1970, as in Spark. DataFusion 55 does that only for CAST of a
+//! BIGINT, and reads every other numeric type, and everything in TRY_CAST, as nanoseconds (unreported).
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result};
+use datafusion::functions::math::round;
 use datafusion::logical_expr::expr::{Between, BinaryExpr, InList};
-use datafusion::logical_expr::{Expr, ExprSchemable};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, TryCast, cast, lit, try_cast};
 
 use super::intervals::compares;
 use crate::functions::in_range::time_in_range;
@@ -26,6 +30,27 @@ pub(super) fn compared(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr
             Ok(Transformed::yes(Expr::InList(InList::new(Box::new(in_range(*list.expr, schema)), values, list.negated))))
         }
         other => Ok(Transformed::no(other)),
+    })
+}
+
+/// Makes each cast of a number to TIMESTAMP read it as seconds. Fractions are rounded to microseconds.
+pub(super) fn cast_numbers_as_seconds(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    expr.transform_up(|mut expr| {
+        let convert: fn(Expr, DataType) -> Expr = if matches!(expr, Expr::TryCast(_)) { try_cast } else { cast };
+        let (Expr::Cast(Cast { expr: input, field }) | Expr::TryCast(TryCast { expr: input, field })) = &mut expr else {
+            return Ok(Transformed::no(expr));
+        };
+        let DataType::Timestamp(TimeUnit::Nanosecond, zone) = field.data_type().clone() else { return Ok(Transformed::no(expr)) };
+        let (count, unit) = match input.get_type(schema) {
+            Ok(from) if from.is_integer() => (input.as_ref().clone(), TimeUnit::Second),
+            Ok(from) if from.is_numeric() => {
+                let microseconds = cast(input.as_ref().clone(), DataType::Float64) * lit(1e6);
+                (round().call(vec![microseconds]), TimeUnit::Microsecond)
+            }
+            _ => return Ok(Transformed::no(expr)),
+        };
+        **input = convert(convert(count, DataType::Int64), DataType::Timestamp(unit, zone));
+        Ok(Transformed::yes(expr))
     })
 }
 
