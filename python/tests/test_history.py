@@ -175,3 +175,59 @@ class History(HistoryCase):
         section = {"e": {"count": True, "where": "at > DATE '1700-01-01'"}}
         self.run_history({"r": rows, "e": events}, section, columns={"key": "id"}, checks=["no_look_ahead"])
         self.assertEqual(self.prepared()["e_count_all"].to_list(), list(range(20)))
+
+    def test_dates_stored_as_strings_or_midnights_get_a_warning(self):
+        days = pl.date_range(dt.date(2026, 5, 1), dt.date(2026, 5, 4), eager=True)
+        rows, count = one_event_each([1], dt.datetime(2026, 5, 3, 9)), {"e": {"count": True}}
+        midnights = days.cast(pl.Datetime("us"))
+        for evidence, times in [
+            ("holds strings", days.cast(pl.String)),
+            ("seems to hold dates", midnights),
+            ("seems to hold dates", midnights.dt.replace_time_zone("Asia/Tokyo")),
+            (None, midnights + dt.timedelta(hours=1)),
+        ]:
+            with self.subTest(times.dtype):
+                for name, table in [("r", rows), ("e", pl.DataFrame({"k": 1, "at": times}))]:
+                    table.write_parquet(self.folder / f"{name}.parquet")
+                paths = {name: {"path": f"{name}.parquet", "time": "at"} for name in "re"}
+                self.write("job", tables=paths, history={"rows": "r", "by": "k", **count})
+                warnings = " ".join(self.ask("plan job.yaml")["warnings"])
+                self.assertEqual("sees the events of its whole day" in warnings, evidence is not None)
+                self.assertIn(evidence or "", warnings)
+
+
+class LookAhead(HistoryCase):
+    DAYS = pl.date_range(dt.date(2026, 5, 1), dt.date(2026, 5, 20), eager=True)
+    ROWS = pl.DataFrame({"k": 1, "at": DAYS}).with_row_index("id")
+
+    def check_total(self, times, code):
+        """Checks a feature that counts all events, including future ones, and returns the error."""
+        events = pl.DataFrame({"k": 1, "at": times})
+        prepare = "SELECT r.*, n FROM r JOIN (SELECT k, count(*) AS n FROM e GROUP BY k) USING (k)"
+        sections = {"prepare": prepare, "columns": {"key": "id"}, "checks": ["no_look_ahead"]}
+        for name, table in [("r", self.ROWS), ("e", events)]:
+            table.write_parquet(self.folder / f"{name}.parquet")
+        self.write("job", tables={name: {"path": f"{name}.parquet", "time": "at"} for name in "re"}, **sections)
+        return self.sheaf("run job.yaml --workers 1", [code]).stderr.decode()
+
+    def test_tables_are_cut_by_seconds_of_any_numeric_type(self):
+        seconds = self.DAYS.dt.epoch("s")
+        with_nan = pl.concat([seconds.cast(pl.Float64), pl.Series([float("nan")])])
+        for times in [seconds, seconds.cast(pl.Int32), with_nan]:
+            with self.subTest(times.dtype):
+                # The first cut is at the median day, so its rows and all earlier ones lose events.
+                self.assertIn("`n` has seen the future in 11 of 20 rows", self.check_total(times, 8))
+
+    def test_numbers_that_are_not_seconds_are_rejected(self):
+        self.assertRegex(self.check_total(self.DAYS.dt.epoch("ms"), 1), "`at` of `e` holds .*to_timestamp_millis")
+        self.assertIn("looks like a date", self.check_total(self.DAYS.dt.strftime("%Y%m%d").cast(pl.Int32), 1))
+
+    def test_events_before_the_local_midnight_are_not_the_future(self):
+        hours = pl.datetime_range(dt.date(2026, 4, 28), dt.date(2026, 5, 23), "1h", time_zone="UTC", eager=True)
+        events, zone = pl.DataFrame({"k": 1, "at": hours}), "America/New_York"
+        section = {"zone": zone, "e": {"count": True}}
+        self.run_history({"r": self.ROWS, "e": events}, section, columns={"key": "id"}, checks=["no_look_ahead"])
+        expected = [
+            (hours.dt.convert_time_zone(zone) < midnight).sum() for midnight in local_midnights(self.DAYS, zone)
+        ]
+        self.assertEqual(self.prepared()["e_count_all"].to_list(), expected)

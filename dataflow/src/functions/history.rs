@@ -1,10 +1,10 @@
 //! The scalar functions in the SQL of a `history` section: range checks that name the column, and calendar arithmetic in a
-//! time zone. Times are nanosecond timestamps without a zone, in UTC.
+//! time zone. The `no_look_ahead` check uses `history_seconds` too. Times are nanosecond timestamps without a zone, in UTC.
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array, TimestampNanosecondArray};
-use arrow::compute::cast;
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, TimestampNanosecondArray};
+use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, Float64Type, TimeUnit, TimestampNanosecondType};
 use arrow::util::display::array_value_to_string;
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
@@ -36,7 +36,7 @@ pub(super) const HISTORY_FUNCTIONS: [HistoryFunction; 6] = [
 pub(super) enum HistoryFunction {
     /// `history_time(time, label, is_event)` converts a date or timestamp.
     Time,
-    /// `history_seconds(number, label)` returns seconds since 1970, or fails if they look like a date such as 20260110.
+    /// `history_seconds(time, label)` fails if a number cannot be seconds since 1970, and makes NaN null. Other types pass.
     Seconds,
     /// `history_key(float, label)` returns a key, or fails if it is too large to tell integers apart.
     Key,
@@ -68,7 +68,7 @@ impl ScalarUDFImpl for HistoryFunction {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         match (self, args.first()) {
-            (Self::Seconds, Some(seconds)) if seconds.is_numeric() => Ok(seconds.clone()),
+            (Self::Seconds, Some(time)) => Ok(time.clone()),
             (Self::Key, Some(key)) if key.is_floating() => Ok(key.clone()),
             (Self::Shift, Some(DataType::Timestamp(..))) => Ok(DataType::Int64),
             (Self::Time | Self::Day | Self::Midnight, Some(DataType::Date32 | DataType::Timestamp(..))) => {
@@ -88,7 +88,7 @@ impl ScalarUDFImpl for HistoryFunction {
         let values = args.args[0].to_array(args.number_rows)?;
         let zone = || Zone::read(text).ok_or_else(|| exec_datafusion_err!("unknown time zone `{text}`"));
         let result: ArrayRef = match (self, constant(2)) {
-            (Self::Seconds, _) => check_seconds(&values, text).map(|()| values)?,
+            (Self::Seconds, _) => check_seconds(values, text)?,
             (Self::Key, _) => check_key(&values, text).map(|()| values)?,
             (Self::Time, Some(ScalarValue::Boolean(Some(is_event)))) => Arc::new(convert_times(&values, text, *is_event)?),
             (Self::Day | Self::Midnight, _) => {
@@ -130,24 +130,36 @@ fn convert_times(values: &ArrayRef, label: &str, is_event: bool) -> Result<Times
     }
 }
 
-/// Fails if a number is a date from 1900 to 2100 written as YYYYMMDD. As seconds, it would lie in the summer of 1970.
-fn check_seconds(numbers: &ArrayRef, label: &str) -> Result<()> {
-    let is_date = |number: &f64| {
-        let (month, day) = (*number as i64 / 100 % 100, *number as i64 % 100);
-        (19_000_101.0..=21_001_231.0).contains(number)
+/// Fails if a number is outside the supported years, or is a date from 1900 to 2100 written as YYYYMMDD. As seconds, such a
+/// date would lie in the summer of 1970.
+fn check_seconds(times: ArrayRef, label: &str) -> Result<ArrayRef> {
+    if !times.data_type().is_numeric() {
+        return Ok(times);
+    }
+    let is_date = |number: f64| {
+        let (month, day) = (number as i64 / 100 % 100, number as i64 % 100);
+        (19_000_101.0..=21_001_231.0).contains(&number)
             && number.fract() == 0.0
             && (1..=12).contains(&month)
             && (1..=31).contains(&day)
     };
-    let wide = cast(numbers, &DataType::Float64)?;
-    match wide.as_primitive::<Float64Type>().iter().flatten().find(is_date) {
-        None => Ok(()),
-        Some(number) => exec_err!(
-            "{label} holds {number}, which looks like a date, but `history` reads numbers as seconds since 1970; convert the \
-             column in a table with `sql`, by to_date(CAST(… AS VARCHAR), '%Y%m%d') for dates or \
-             to_timestamp_seconds(…) for seconds"
-        ),
+    let supported = (FIRST / SECOND_NS) as f64..(END / SECOND_NS) as f64;
+    let wide = cast(&times, &DataType::Float64)?;
+    let numbers = wide.as_primitive::<Float64Type>();
+    for number in numbers.iter().flatten().filter(|number| !number.is_nan()) {
+        let (problem, conversion) = if is_date(number) {
+            ("looks like a date", "to_date(CAST(… AS VARCHAR), '%Y%m%d') for dates or to_timestamp_seconds(…) for seconds")
+        } else if !supported.contains(&number) {
+            ("is outside the years 1678 to 2261", "to_timestamp_millis(…), to_timestamp_micros(…) or to_timestamp_nanos(…)")
+        } else {
+            continue;
+        };
+        return exec_err!(
+            "{label} holds {number}, which {problem}; numbers in a `time` column are read as seconds since 1970, so convert \
+             the column in a table with `sql`, by {conversion}"
+        );
     }
+    Ok(nullif(&times, &BooleanArray::from_unary(numbers, f64::is_nan))?)
 }
 
 /// Fails if a floating-point key is so large that neighbouring integers share it.

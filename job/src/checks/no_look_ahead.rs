@@ -9,6 +9,7 @@ use super::{About, Arguments, Asks, Kind, PREPARED, Plan, Scope, Test, Verdict, 
 use crate::features::Type;
 use crate::features::frame::Col;
 use crate::features::step::as_written;
+use crate::history::{self, HistorySpec};
 use crate::{Job, JobError, Table};
 
 /// What the check is called.
@@ -104,6 +105,10 @@ impl Past {
         if !roles.key.iter().any(|name| name == time) {
             by.push(quoted(time));
         }
+        // In a history, a row with a date stands at the start of that day in the section's time zone.
+        let has_dates = columns.iter().any(|(name, ty)| name == time && *ty == Type::Date);
+        let view = job.tables.iter().find(|table| table.name == history::NAME).and_then(|table| table.sql.as_deref());
+        let spec = view.filter(|_| has_dates).map(HistorySpec::from_view).transpose()?.flatten();
         let (by, time) = (by.join(", "), format!("CAST({} AS TIMESTAMP)", quoted(time)));
         let rows = |view: &str, condition: String, then: bool| {
             let columns = features.iter().map(|name| format!(", {name}")).collect::<String>();
@@ -121,14 +126,15 @@ impl Past {
         let mut parts = vec![rows(PREPARED, newest, false)];
         // From the newest to the oldest: each cut is made of the one before.
         for (at, date) in dates.iter().enumerate() {
+            let cutoff = instant(spec.as_ref().map_or(*date, |spec| spec.find_cutoff(*date)));
             for table in &job.tables {
                 let again = |sql: String| Table { again: true, ..Table::view(&table.name, sql) };
                 tables.extend(table.sql.clone().map(again));
                 let known = table.time.as_ref().map(|known| {
-                    let (name, known) = (quoted(&table.name), quoted(known));
+                    let (name, known) = (quoted(&table.name), history::check_time(&table.name, known));
                     // A time beyond the range of nanoseconds, such as 9999-12-31, lies before or after every date.
                     let (within, beyond) = (
-                        format!("TRY_CAST({known} AS TIMESTAMP) <= {}", instant(*date)),
+                        format!("TRY_CAST({known} AS TIMESTAMP) <= {cutoff}"),
                         format!("CAST(CAST({known} AS TIMESTAMP(0)) AS BIGINT) < 0"),
                     );
                     again(format!("SELECT * FROM {name} WHERE {known} IS NULL OR coalesce({within}, {beyond})"))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use arrow_schema::DataType;
 
-use super::{ColumnTypes, EventFeature, HistorySpec, NAME};
+use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimeBounds, TimedTable};
 use crate::features::zone::Zone;
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
@@ -60,6 +60,33 @@ pub(super) fn stored_zone_warning(spec: &HistorySpec, stored: ColumnTypes<'_>) -
             )
         })
     })
+}
+
+/// Returns a warning for each table of events that seems to hold dates as timestamps, as pandas writes them, if the rows have
+/// times of day.
+pub(super) fn midnight_warnings(spec: &HistorySpec, stored: ColumnTypes<'_>, bounds: TimeBounds<'_>) -> Vec<String> {
+    // `None` stands for a column that does not hold timestamps, and `false` includes unknown bounds.
+    let has_only_midnights = |table: &TimedTable| {
+        let DataType::Timestamp(_, zone) = stored(&table.name, &table.time)? else { return None };
+        let bounds = bounds(&table.name, &table.time);
+        let mut zones = [Some("UTC"), zone.as_deref(), spec.zone.as_deref()].into_iter().flatten().filter_map(Zone::read);
+        let is_midnight = |zone: Zone, second: i64| second.saturating_add(zone.ahead(second).into()) % DAY_SECONDS == 0;
+        Some(!bounds.is_empty() && zones.any(|zone| bounds.iter().all(|second| is_midnight(zone, *second))))
+    };
+    if has_only_midnights(&spec.rows) != Some(false) {
+        return Vec::new();
+    }
+    let daily = spec.sources.iter().map(|source| &source.table).filter(|table| has_only_midnights(table) == Some(true));
+    daily.map(|table| describe_same_day_leak(table, "seems to hold dates as timestamps at midnight")).collect()
+}
+
+/// Returns the warning for events whose dates are not of the type DATE. `evidence` says what the column holds instead.
+pub(super) fn describe_same_day_leak(events: &TimedTable, evidence: &str) -> String {
+    format!(
+        "{NAME}.{}: column `{}` {evidence}, so a row sees the events of its whole day, even later ones; if they are known only \
+         when their day is over, CAST the column to DATE in a table with `sql`, and otherwise to TIMESTAMP",
+        events.name, events.time
+    )
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 
 use arrow_schema::DataType;
 
-use super::calendar::{DAY_SECONDS, has_calendar_lag};
-use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimedTable, quote_name, quote_string};
+use super::calendar::{DAY_SECONDS, describe_same_day_leak, has_calendar_lag};
+use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimedTable, label_column, quote_name};
 use crate::JobError;
 
 /// Reads the columns of one table.
@@ -21,7 +21,7 @@ impl ColumnReader<'_> {
 
     /// Returns how error messages name a column, as a SQL string.
     fn label(&self, column: &str) -> String {
-        quote_string(&format!("column `{column}` of `{}`", self.table.name))
+        label_column(&self.table.name, column)
     }
 
     pub(super) fn has_dates(&self) -> bool {
@@ -33,12 +33,7 @@ impl ColumnReader<'_> {
         let (column, label) = (quote_name(&self.table.time), self.label(&self.table.time));
         match self.type_of(&self.table.time) {
             Some(DataType::Date32 | DataType::Timestamp(..)) => format!("history_time({column}, {label}, {of_events})"),
-            // DataFusion casts a BIGINT as seconds, but every other numeric type as nanoseconds.
-            Some(other) if other.is_integer() => format!("CAST(history_seconds(CAST({column} AS BIGINT), {label}) AS TIMESTAMP)"),
-            Some(other) if other.is_numeric() => {
-                let seconds = self.value(&self.table.time);
-                format!("CAST(to_timestamp(history_seconds(CAST({seconds} AS DOUBLE), {label})) AS TIMESTAMP)")
-            }
+            Some(other) if other.is_numeric() => format!("CAST(history_seconds({column}, {label}) AS TIMESTAMP)"),
             _ => format!("CAST({column} AS TIMESTAMP)"),
         }
     }
@@ -135,6 +130,11 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
                     spec.rows.name
                 ));
             }
+        }
+        // A row that stands at midnight in UTC does not see an event at that same time.
+        let is_exposed = spec.zone.is_some() || !rows.has_dates();
+        if is_exposed && events.type_of(&source.table.time).is_some_and(|data_type| data_type.is_string()) {
+            warnings.push(describe_same_day_leak(&source.table, "holds strings, and one with only a date is read as midnight"));
         }
         let mut lookbacks = source.features.iter().filter_map(EventFeature::lookback);
         let partial =

@@ -11,6 +11,7 @@ mod timeline;
 use arrow_schema::DataType;
 use serde::{Deserialize, Serialize};
 
+use crate::features::zone::Zone;
 use crate::file::length::Length;
 use crate::{JobError, Table};
 
@@ -111,6 +112,10 @@ impl EventFeature {
 /// Returns the type of a column, given the names of its table and itself; `None` if it is unknown.
 pub type ColumnTypes<'a> = &'a dyn Fn(&str, &str) -> Option<DataType>;
 
+/// Returns the minimum and maximum of each row group of a timestamp column in seconds since 1970, given the names of its table
+/// and itself. The result is empty if they are unknown.
+pub type TimeBounds<'a> = &'a dyn Fn(&str, &str) -> Vec<i64>;
+
 /// The view's SQL for known column types.
 pub struct TypedHistory {
     /// The query.
@@ -149,11 +154,22 @@ impl HistorySpec {
         Ok(TypedHistory { sql, warnings: columns::type_warnings(self, types) })
     }
 
-    /// Returns the warnings about time columns whose files name a time zone, unless the section sets one.
+    /// Returns the warnings that follow from the metadata of files: about time zones, and about dates stored as timestamps.
     ///
     /// `stored` returns the types in the files; SQL sees every timestamp in UTC.
-    pub fn zone_warnings(&self, stored: ColumnTypes<'_>) -> Vec<String> {
-        calendar::stored_zone_warning(self, stored).into_iter().collect()
+    pub fn file_warnings(&self, stored: ColumnTypes<'_>, bounds: TimeBounds<'_>) -> Vec<String> {
+        calendar::stored_zone_warning(self, stored).into_iter().chain(calendar::midnight_warnings(self, stored, bounds)).collect()
+    }
+
+    /// Returns the time up to which tables must be known to compute the rows of a date. Both are in nanoseconds since 1970.
+    ///
+    /// West of Greenwich, that is the local midnight. It is never before `date`, the midnight in UTC, which dates are cast to.
+    pub(crate) fn find_cutoff(&self, date: i64) -> i64 {
+        const SECOND_NS: i64 = 1_000_000_000;
+        let Some(zone) = self.zone.as_deref().and_then(Zone::read) else { return date };
+        // The clocks may change between the two midnights.
+        let offsets = [0, calendar::DAY_SECONDS].map(|later| zone.ahead(date.div_euclid(SECOND_NS) + later));
+        date.saturating_sub(i64::from(offsets[0].min(offsets[1]).min(0)) * SECOND_NS)
     }
 
     fn tables(&self) -> impl Iterator<Item = &TimedTable> {
@@ -164,6 +180,16 @@ impl HistorySpec {
 /// Returns a view's SQL without the comment that holds the specification.
 pub fn without_spec(sql: &str) -> &str {
     split_comment(sql).map_or(sql, |(_, generic)| generic)
+}
+
+/// Returns the SQL that reads a time column of any type, and fails on numbers that cannot be seconds since 1970.
+pub(crate) fn check_time(table: &str, column: &str) -> String {
+    format!("history_seconds({}, {})", quote_name(column), label_column(table, column))
+}
+
+/// Returns the name of a column for error messages, as a SQL string.
+fn label_column(table: &str, column: &str) -> String {
+    quote_string(&format!("column `{column}` of `{table}`"))
 }
 
 fn split_comment(sql: &str) -> Option<(&str, &str)> {
