@@ -56,6 +56,12 @@ class Drift(Case):
         for column in COLUMNS:
             self.assertLess(figures[column]["psi"], 0.03, column)
 
+    def test_the_training_rows_do_not_drift(self):
+        # Their rare categories all recur, unlike those of an independent sample.
+        figures = self.monitor(self.training, 0)
+        for column in COLUMNS:
+            self.assertEqual(figures[column]["psi"], 0, column)
+
     def test_rare_values_are_pooled_into_ten_bins(self):
         then, now = self.training, draw_rows(3)
         now["shop"] = now["shop"].where(now["shop"] < "s040", "s007")

@@ -17,13 +17,15 @@ pub(super) fn bin_counts(reference: &Reference, new: &Cells) -> Vec<[u64; 2]> {
     let spread = &reference.spread;
     let cells: Vec<[u64; 2]> = spread.cells.rows.iter().zip(&new.rows).map(|(then, now)| [*then, *now]).collect();
     let (total, is_complete) = (spread.cells.total(), spread.grid.beside(&spread.cells) == 0);
+    // The training rows that correspond to the share of unseen categories in the new rows.
+    let observed = (u128::from(spread.grid.beside(new)) * u128::from(total)).div_ceil(u128::from(new.total().max(1))) as u64;
     let mut bins = match &spread.grid {
         Grid::Edges(edges) if is_complete && edges.len() <= FEW_NUMBERS => cells,
         Grid::Texts(texts) if is_complete && texts.len() <= FEW_STRINGS => cells,
         // Integer categories: every value between two known codes is unseen.
         Grid::Edges(_) if reference.knows_all => {
             let mut known: Vec<[u64; 2]> = cells.into_iter().skip(1).step_by(2).collect();
-            let unseen = [take_expected_unseen(&mut known, 0), spread.grid.beside(new)];
+            let unseen = [take_expected_unseen(&mut known, 0, observed), spread.grid.beside(new)];
             let mut bins = pool(&known, total, |at| known[at][0] * POOLS >= total, true);
             bins.push(unseen);
             bins
@@ -35,7 +37,7 @@ pub(super) fn bin_counts(reference: &Reference, new: &Cells) -> Vec<[u64; 2]> {
         Grid::Texts(_) => {
             let mut known = cells;
             let [unlisted, unseen] = known.pop().unwrap_or_default();
-            let expected = unlisted + take_expected_unseen(&mut known, unlisted);
+            let expected = unlisted + take_expected_unseen(&mut known, unlisted, observed);
             let mut bins = pool(&known, total, |at| known[at][0] * 100 >= total, false);
             bins.push([expected, unseen]);
             bins
@@ -50,14 +52,23 @@ pub(super) fn bin_counts(reference: &Reference, new: &Cells) -> Vec<[u64; 2]> {
 /// This is the Good-Turing estimate of how many new rows from the same source have an unlisted category. Without it, a
 /// column with a long tail would always seem to drift. `unlisted` counts the training rows outside the list, which keeps
 /// the most frequent categories and, among equally frequent ones, the first in byte order.
-fn take_expected_unseen(known: &mut [[u64; 2]], unlisted: u64) -> u64 {
+///
+/// The estimate assumes independent samples. The training rows themselves, or one row for each of the same shops, have fewer
+/// unseen categories, and that is no drift. So the expected count is raised to at most the `observed` one, and the rows are
+/// taken evenly from the candidates.
+fn take_expected_unseen(known: &mut [[u64; 2]], unlisted: u64, observed: u64) -> u64 {
     let least = if unlisted == 0 { 0 } else { known.iter().map(|cell| cell[0]).min().unwrap_or(0) };
     let last_listed = known.iter().rposition(|cell| cell[0] == least);
-    let mut taken = 0;
-    for (at, [rows, _]) in known.iter_mut().enumerate() {
-        if *rows == least || (*rows == least + 1 && last_listed.is_none_or(|last| at > last)) {
-            taken += std::mem::take(rows);
-        }
+    let is_candidate = |at: usize, rows: u64| rows == least || (rows == least + 1 && last_listed.is_none_or(|last| at > last));
+    let candidates: Vec<usize> = (0..known.len()).filter(|at| is_candidate(*at, known[*at][0])).collect();
+    let available: u64 = candidates.iter().map(|at| known[*at][0]).sum();
+    let wanted = observed.saturating_sub(unlisted).min(available);
+    let (mut passed, mut taken) = (0, 0);
+    for at in candidates {
+        passed += u128::from(known[at][0]);
+        let due = (passed * u128::from(wanted) / u128::from(available.max(1))) as u64;
+        known[at][0] -= due - taken;
+        taken = due;
     }
     taken
 }
@@ -100,10 +111,18 @@ mod tests {
     #[test]
     fn categories_at_the_end_of_the_list_predict_unseen_rows() {
         let mut complete = [[1, 4], [2, 0], [1, 0], [7, 7]];
-        assert_eq!(take_expected_unseen(&mut complete, 0), 2);
+        assert_eq!(take_expected_unseen(&mut complete, 0, 11), 2);
         assert_eq!(complete, [[0, 4], [2, 0], [0, 0], [7, 7]]);
         // With one row less, the first category would still win the tie against the second, and the third would not.
         let mut truncated = [[3, 1], [2, 1], [3, 1], [4, 1]];
-        assert_eq!(take_expected_unseen(&mut truncated, 9), 5);
+        assert_eq!(take_expected_unseen(&mut truncated, 9, 21), 5);
+    }
+
+    #[test]
+    fn no_more_unseen_rows_are_expected_than_observed() {
+        let mut singletons = [[1, 1]; 4];
+        assert_eq!(take_expected_unseen(&mut singletons, 0, 0), 0);
+        assert_eq!(take_expected_unseen(&mut singletons, 0, 2), 2);
+        assert_eq!(singletons, [[1, 1], [0, 1], [1, 1], [0, 1]]);
     }
 }
