@@ -94,8 +94,18 @@ impl Version {
         }
     }
 
+    /// Removes the run's files, unless they are or may be part of the table: a coordinator that has lost its leadership can
+    /// get here after its successor has committed the same run.
     pub(super) async fn discard(self) {
         let staging = self.staging();
+        match write::rows_of(&self.stores, &self.place, &self.target.token).await {
+            Ok(None) => {}
+            Ok(Some(_)) => return,
+            Err(error) => {
+                tracing::warn!(folder = staging, %error, "the files of a failed run are kept, because the Delta log cannot be read");
+                return;
+            }
+        }
         if let Err(error) = self.stores.delete_folder(&staging).await {
             tracing::warn!(folder = staging, %error, "files of a version that was not written are left");
         }

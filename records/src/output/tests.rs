@@ -1,7 +1,10 @@
 //! Results that are replaced, that stand beside others, and that the next run puts in their places.
 
 use std::path::Path;
+use std::sync::Arc;
 
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use parquet::arrow::ArrowWriter;
 use sheaf_dataflow::stores::StoreOptions;
 
 use super::*;
@@ -171,6 +174,24 @@ async fn a_delta_table_is_made_where_a_killed_run_has_left_its_files() {
     assert!(table.open(&stores(folder.path())).await.is_ok());
     std::fs::write(to.join("run-2.parquet"), "somebody's").unwrap();
     assert!(table.check(&stores(folder.path())).await.unwrap_err().message.contains("is no Delta table"));
+}
+
+#[tokio::test]
+async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed() {
+    let folder = tempfile::tempdir().unwrap();
+    let stores = stores(folder.path());
+    let table = Target { format: Some(Format::Delta), ..target(&folder.path().join("out"), Mode::Append, "a", "1") };
+    let (former, mut successor) = (table.open(&stores).await.unwrap(), table.open(&stores).await.unwrap());
+    let rows = RecordBatch::try_from_iter([("id", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
+    successor.plan_layout(rows.schema()).await.unwrap();
+    std::fs::create_dir_all(successor.staging()).unwrap();
+    let file = Path::new(&successor.staging()).join("part-00000.parquet");
+    let mut writer = ArrowWriter::try_new(std::fs::File::create(&file).unwrap(), rows.schema(), None).unwrap();
+    writer.write(&rows).unwrap();
+    writer.close().unwrap();
+    successor.commit(vec![("part-00000.parquet".to_owned(), 1)]).await.unwrap();
+    former.discard().await;
+    assert!(file.exists());
 }
 
 #[tokio::test]
