@@ -126,6 +126,23 @@ class Metadata(ImportCase):
         for options in ({"categories": {"size": list("SML")}}, {"rows": rows[:5]}):
             self.assert_same_predictions(sheaf.import_model(booster, "m", **options), booster, rows)
 
+    def test_numeric_pandas_categories_that_a_named_integer_column_could_hold_are_rejected(self):
+        level = ROWS["shop"] % 4
+        for categories in ([10, 20, 30, 40], [10, 20, 30, 40, 50], ["10", "20", "30", "40"]):
+            with self.subTest(categories):
+                rate = pd.Categorical.from_codes(np.arange(len(ROWS)) % 4, categories)
+                rows = pd.DataFrame({"level": level, "rate": rate})
+                target = NUMBER + 3 * rate.codes + 5 * (level == 2)
+                booster = lightgbm.LGBMRegressor(**SMALL_LIGHTGBM).fit(rows, target, categorical_feature=["level"])
+                with self.assertRaisesRegex(sheaf.InvalidJob, "--categories COLUMN=10,20,30,40"):
+                    sheaf.import_model(booster, "m")
+                self.assert_same_predictions(sheaf.import_model(booster, "m", rows=rows[:5]), booster, rows)
+
+    def test_pandas_categories_that_equal_their_codes_need_no_name(self):
+        rows = pd.DataFrame({"flag": ROWS["member"].astype(int), "odd": pd.Categorical(ROWS["shop"] % 2)})
+        booster = lightgbm.LGBMRegressor(**SMALL_LIGHTGBM).fit(rows, NUMBER)
+        self.assert_same_predictions(sheaf.import_model(booster, "m"), booster, rows)
+
     def test_boosters_and_arrays_take_names_categories_and_missing(self):
         rows = ROWS[["gauge", "town"]]
         towns = sorted(set(rows["town"]))

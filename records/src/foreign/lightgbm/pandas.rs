@@ -91,14 +91,22 @@ pub fn assign_lists(
     let mut uncertain = Vec::new();
     for (at, (list, column)) in lists.iter().zip(&columns).enumerate().filter(|(at, _)| from[*at] != to[*at]) {
         // If text is assigned to the wrong column, scoring fails on the column's type. Numbers would be misread silently.
-        let is_text = list.data_type == Type::Text;
+        let is_text = list.data_type == Type::Text && list.names.iter().any(|name| name.trim().parse::<f64>().is_err());
         if *column != latest[at] || !(is_text || facts[*column].is_categorical) {
             return Err(ambiguous(at));
         }
+        // A rival has no list, and is categorical or has values that fill this one at least as well as the chosen column.
         let is_rival = |other: usize| {
-            columns.binary_search(&other).is_err() && cost(at, other).is_some() && fits_exactly(list, &facts[other])
+            let reaches = facts[other].max_value.is_some() && facts[other].max_value >= facts[*column].max_value;
+            columns.binary_search(&other).is_err() && cost(at, other).is_some() && (reaches || facts[other].is_categorical)
         };
-        if !is_default || (!is_text && (from[at]..=to[at]).any(is_rival)) {
+        // The categories 0, 1, 2 and so on equal their codes, so their column makes no difference.
+        let equals_codes =
+            list.data_type != Type::Text && list.names.iter().enumerate().all(|(code, name)| *name == code.to_string());
+        if !is_text && !equals_codes && (from[at]..=to[at]).any(is_rival) {
+            return Err(ambiguous(at));
+        }
+        if !is_default {
             uncertain.push(at);
         }
     }
