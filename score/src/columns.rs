@@ -122,17 +122,20 @@ enum JsonType {
     LargeInteger,
     Float,
     Text,
+    /// A string with a number in JSON's own notation, for a numeric column.
+    QuotedNumber,
     Numbers,
 }
 
 impl JsonType {
     /// Returns `None` for objects and for lists that hold anything but numbers.
-    fn of(value: &Value) -> Option<Self> {
+    fn of(value: &Value, to: &DataType) -> Option<Self> {
         Some(match value {
             Value::Bool(_) => Self::Boolean,
             Value::Number(number) if number.is_i64() => Self::Integer,
             Value::Number(number) if number.is_u64() => Self::LargeInteger,
             Value::Number(_) | Value::Null => Self::Float,
+            Value::String(_) if to.is_numeric() && list_item(value).is_some() => Self::QuotedNumber,
             Value::String(_) => Self::Text,
             Value::Array(items) if items.iter().all(|item| item.is_null() || list_item(item).is_some()) => Self::Numbers,
             Value::Array(_) | Value::Object(_) => return None,
@@ -147,7 +150,7 @@ impl JsonType {
             Self::Integer => Arc::new(own.map(Value::as_i64).collect::<Int64Array>()),
             Self::LargeInteger => Arc::new(own.map(Value::as_u64).collect::<UInt64Array>()),
             Self::Float => Arc::new(own.map(Value::as_f64).collect::<Float64Array>()),
-            Self::Text => Arc::new(own.map(Value::as_str).collect::<StringArray>()),
+            Self::Text | Self::QuotedNumber => Arc::new(own.map(Value::as_str).collect::<StringArray>()),
             Self::Numbers => {
                 let lists = own.map(|value| value.as_array().map(|items| items.iter().map(list_item)));
                 Arc::new(ListArray::from_iter_primitive::<Float64Type, _, _>(lists))
@@ -170,7 +173,7 @@ fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Re
     }
     let type_of = |(row, value): (usize, &&Value)| {
         let error = || ConversionError { column: name.clone(), row, value: value.to_string(), expected: to.clone() };
-        JsonType::of(value).ok_or_else(|| misfit(&error()))
+        JsonType::of(value, to).ok_or_else(|| misfit(&error()))
     };
     let types = values.iter().enumerate().map(type_of).collect::<Result<Vec<_>, _>>()?;
 
@@ -183,7 +186,12 @@ fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Re
         });
         picks.push((part, row));
     }
-    let parts = distinct.iter().map(|own| convert(name, &own.collect(values, &types), to, &format.spelling));
+    // Clients send decimals as strings. "1.500" must not become 1500 because the training file had decimal commas.
+    let with_points = CsvOptions { decimal: None, thousands: None, ..format.spelling.clone() };
+    let parts = distinct.iter().map(|own| {
+        let spelling = if *own == JsonType::QuotedNumber { &with_points } else { &format.spelling };
+        convert(name, &own.collect(values, &types), to, spelling)
+    });
     let parts = parts.collect::<Result<Vec<_>, _>>().map_err(|error| misfit(&error))?;
     match &parts[..] {
         [only] => Ok(Arc::clone(only)),
