@@ -20,6 +20,8 @@ pub const FORMAT: u32 = 1;
 pub const SHARD_ROWS: u32 = 65_536;
 /// Fewest rows of a shard, unless the job says so.
 pub const SHARD_ROWS_FLOOR: u32 = 1_024;
+/// The message of the error for a dataset without rows.
+pub const NO_ROWS: &str = "prepare gives no rows";
 /// Bytes of numbers that a shard may hold.
 const SHARD_BYTES: u64 = 64 << 20;
 
@@ -356,7 +358,7 @@ impl Dataset {
                 0 => format!("table `{}` has no rows", self.table),
                 n => format!("the filter drops all {n} rows of table `{}`", self.table),
             };
-            return Err(JobError::at(path, "prepare gives no rows").hint(hint).into());
+            return Err(JobError::at(path, NO_ROWS).hint(hint).into());
         }
         self.check_shards()
     }

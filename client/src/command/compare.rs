@@ -1,21 +1,22 @@
 //! `sheaf models compare`: models over the same rows. Each row is scored as `sheaf predict` does it, and measured by the metrics
 //! of every job; then rows are put in the order of how far the models are apart.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::StreamExt as _;
 use serde_json::{Map, Value, json};
-use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::dataset::{Dataset, NO_ROWS};
+use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::Reader;
-use sheaf_dataflow::score::match_imported_names;
+use sheaf_dataflow::score::{match_imported_names, pipeline_features, set_input};
 use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
 use sheaf_dataflow::view::{Beside, View};
-use sheaf_job::{Confidence, Job, Roles};
+use sheaf_job::{Confidence, Job, LabelUse, Roles};
 use sheaf_learn::metrics::assess::{self, Assessed, Assessment};
 use sheaf_learn::metrics::intervals::Difference;
 use sheaf_learn::metrics::{Metric, usual};
@@ -68,6 +69,8 @@ struct Rows {
     job: Job,
     dataset: Dataset,
     now_ns: i64,
+    /// False if the SQL that computes or filters the label was dropped, because the rows have no labels.
+    has_labels: bool,
 }
 
 /// Measures models over the same rows.
@@ -94,12 +97,6 @@ pub async fn compare(args: CompareArgs) -> Result<Exit, Failure> {
         jobs.extend(found.is_none().then_some(job));
     }
     let stores = setup::stores(setup::store_options(&store, &roots)?)?;
-    let mut tables = Vec::new();
-    for (i, job) in jobs.into_iter().enumerate() {
-        let folder = scratch.path().join(i.to_string());
-        std::fs::create_dir_all(&folder).map_err(|e| Failure::new(Exit::Failed, format!("create {}: {e}", folder.display())))?;
-        tables.push(rows(job, &stores, &folder).await?);
-    }
     let mut sides = Vec::new();
     for ((record, reference), rows) in records.into_iter().zip(&args.models).zip(places) {
         let artifact = Artifact::load(&documents, &record.artifact, &record.sha256).await?;
@@ -109,6 +106,12 @@ pub async fn compare(args: CompareArgs) -> Result<Exit, Failure> {
     if let Some(other) = sides.iter().find(|side| side.artifact.model.task() != task) {
         let (a, b) = (task.name(), other.artifact.model.task().name());
         return Err(Failure::usage(format!("{} and {} cannot be compared: {a} and {b}", args.models[0], other.reference)));
+    }
+    let mut tables = Vec::new();
+    for (i, mut job) in jobs.into_iter().enumerate() {
+        let readers: Vec<&Side> = sides.iter().filter(|side| side.rows == i).collect();
+        describe_input(&args, &mut job, &readers);
+        tables.push(rows(job, &stores, &scratch.path().join(i.to_string())).await?);
     }
     let leader = sides[leader].artifact.pipeline.target.clone();
     let mut all = Vec::new();
@@ -136,12 +139,52 @@ fn given(args: &CompareArgs, all: &[Record], record: &Record) -> Result<(Job, Ve
     Ok((Job { columns, name: "compare".to_owned(), seed: 0, ..job }, roots))
 }
 
+/// Tells the planner the training types and the features of the models that score a job's rows.
+fn describe_input(args: &CompareArgs, job: &mut Job, readers: &[&Side]) {
+    let trained = readers.iter().find(|side| side.record.imported.is_none()).map_or(&[][..], |side| &side.record.tables[..]);
+    let mut types: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (name, kind) in readers.iter().flat_map(|side| pipeline_features(&side.artifact.pipeline)) {
+        types.entry(name).or_default().insert(kind);
+    }
+    // Prepared rows are read with the types of the features. If the models disagree on one, each converts it itself.
+    if args.input.is_some() || trained.is_empty() {
+        types.retain(|_, kinds| kinds.len() == 1);
+    }
+    let features: Vec<(String, String)> =
+        types.into_iter().filter_map(|(name, mut kinds)| Some((name, kinds.pop_first()?))).collect();
+    set_input(job, trained, &features, LabelUse::Required);
+    if let Some(input) = &mut job.scoring {
+        input.keep = args.keep.iter().chain(&args.target).cloned().collect();
+    }
+}
+
+/// Prepares the rows that training would have used. If there are none, or their label columns are absent, it prepares the rows
+/// that `sheaf predict` would score.
 async fn rows(mut job: Job, stores: &Stores, scratch: &std::path::Path) -> Result<Rows, Failure> {
     let now_ns = setup::now_ns();
     pin_now(&mut job, now_ns);
+    let create_folder = |name: &str| {
+        let folder = scratch.join(name);
+        std::fs::create_dir_all(&folder).map_err(|e| Failure::new(Exit::Failed, format!("create {}: {e}", folder.display())))?;
+        Ok::<_, Failure>(folder)
+    };
+    let labelled = plan(&job, stores, now_ns).await;
+    match labelled {
+        Ok(planned) => match prepared(&planned, stores, &create_folder("labelled")?).await {
+            Ok(dataset) => return Ok(Rows { job, dataset, now_ns: planned.now_ns, has_labels: true }),
+            Err(failure) if failure.message.contains(NO_ROWS) => {}
+            Err(failure) => return Err(failure),
+        },
+        // An error that has nothing to do with the label occurs again below.
+        Err(DataError::Job(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    if let Some(input) = &mut job.scoring {
+        input.labels = LabelUse::Optional;
+    }
     let planned = plan(&job, stores, now_ns).await?;
-    let dataset = prepared(&planned, stores, scratch).await?;
-    Ok(Rows { job, dataset, now_ns: planned.now_ns })
+    let dataset = prepared(&planned, stores, &create_folder("unlabelled")?).await?;
+    Ok(Rows { job, dataset, now_ns: planned.now_ns, has_labels: false })
 }
 
 /// How the target is read: as the model has it, or where its classes are no more than numbers, as the first one does.
@@ -177,9 +220,10 @@ async fn score(
         return Err(Failure::usage(format!("the rows have no column `{missing}`, which is to be the target")));
     }
     let role = |name: &Option<String>| name.clone().filter(|name| has(name));
+    let column = column.filter(|column| has(column) && (rows.has_labels || args.target.is_some()));
     let mut view = View {
-        target: column.filter(|column| has(column)).and_then(|column| target(side, leader, &column)),
-        weight: role(&rows.job.columns.weight),
+        target: column.and_then(|column| target(side, leader, &column)),
+        weight: role(&rows.job.columns.weight).filter(|_| rows.has_labels),
         query: role(&rows.job.columns.query),
         ..View::scoring(&pipeline)
     };
