@@ -144,6 +144,78 @@ class Labels(LabelCase):
         self.assertEqual((output["datatype"], output["data"]), ("FP64", [1, None, 0]))
 
 
+class RewrittenQueries(LabelCase):
+    def train_query(self, name, prepare, **tables):
+        job = {"tables": tables, "prepare": prepare, "columns": {"target": "y", "key": "id"}, "train": LINEAR}
+        self.write(name, publish={"model": name}, **job)
+        self.sheaf(f"run {name}.yaml --workers 1")
+
+    def test_inner_join_with_a_table_of_labels(self):
+        sales = self.rows.query("price > 0")
+        self.rows.drop(columns="price").to_parquet(self.folder / "homes.parquet")
+        sales[["id", "price"]].to_parquet(self.folder / "sales.parquet")
+        everyone, large = self.rows, sales.query("area > 40")
+        for name, joined, used, scored in [
+            ("right", "rows JOIN sales USING (id) WHERE price > 0", sales, everyone),
+            ("left", "sales JOIN rows USING (id) WHERE area > 40", large, everyone.query("area > 40")),
+            # These joins also choose the population, so they stay.
+            ("condition", "rows JOIN (SELECT id AS sale, price FROM sales) ON id = sale AND area > 40", large, large),
+            ("key", "(SELECT id AS home, area, age FROM rows) JOIN sales ON home = id", sales, sales),
+        ]:
+            with self.subTest(name):
+                query = f"SELECT id, area, age, ln(price) AS y FROM {joined}"
+                self.train_query(name, query, rows="homes.parquet", sales="sales.parquet")
+                fitted = LinearRegression().fit(used[["area", "age"]], np.log(used["price"]))
+                expected = fitted.predict(scored[["area", "age"]])
+                np.testing.assert_allclose(self.predict(name, "homes.parquet"), expected, rtol=1e-7)
+
+    def test_quotes_and_signs_keep_their_meaning(self):
+        names = np.resize(["a''b", "a'b", "a\\'b"], len(self.rows))
+        rows = self.rows.assign(name=names, price=self.rows["price"] * np.resize([2, 1, 3], len(self.rows)))
+        rows.to_parquet(self.folder / "named.parquet")
+        rows.drop(columns="price").astype({"area": float}).to_parquet(self.folder / "nameless.parquet")
+        query = """
+            SELECT id, - -age AS age, gcd(area, 12) AS tile, name = 'a''''b' AS two, name = 'a\\''b' AS slash,
+                ln(price) AS y
+            FROM rows WHERE price > 0
+        """
+        self.train_query("quoted", query, rows="named.parquet")
+        design = np.c_[rows["age"], np.gcd(rows["area"], 12), names == "a''b", names == "a\\'b"]
+        known = (rows["price"] > 0).to_numpy()
+        expected = LinearRegression().fit(design[known], np.log(rows["price"][known])).predict(design)
+        np.testing.assert_allclose(self.predict("quoted", "nameless.parquet"), expected, rtol=1e-7)
+
+    def test_models_are_compared_with_and_without_labels(self):
+        self.rows.to_parquet(self.folder / "sold.parquet")
+        used, new = self.rows.query("price > 0"), self.new.assign(price=self.new["price"].mask(self.new["id"] < 5, 0))
+        predictions = []
+        for name, divisor in [("coarse", 50), ("fine", 7)]:
+            query = f"SELECT id, area / {divisor} AS size, ln(price) AS y FROM rows WHERE price > 0"
+            self.train_query(name, query, rows="sold.parquet")
+            fitted = LinearRegression().fit(used[["area"]] // divisor, np.log(used["price"]))
+            predictions.append(fitted.predict(new[["area"]] // divisor))
+
+        def compare(rows):
+            # The divisions must stay integer divisions.
+            rows.astype({"area": float}).to_parquet(self.folder / "compared.parquet")
+            return self.ask("models compare coarse fine --table rows=compared.parquet")
+
+        errors = predictions[0][5:] - np.log(new["price"][5:])
+        self.assertAlmostEqual(compare(new)["models"][0]["metrics"]["rmse"], np.sqrt((errors**2).mean()), 7)
+        for unlabelled in (new.drop(columns="price"), new.assign(price=None)):
+            result = compare(unlabelled)
+            self.assertEqual([(model["rows"], model["metrics"]) for model in result["models"]], [(30, None)] * 2)
+            self.assertAlmostEqual(result["differences"][0]["mean"], np.abs(predictions[0] - predictions[1]).mean(), 7)
+
+    def test_quoted_numbers_for_a_model_of_a_file_with_decimal_commas(self):
+        lines = [f"{n};{n}.250,5;{n}.251,5\n" for n in range(1, 30)]
+        (self.folder / "commas.csv").write_text("id;x;y\n" + "".join(lines))
+        self.train_query("commas", "SELECT * FROM rows", rows="commas.csv")
+        with self.served("commas") as url:
+            served = self.invoke(url, "commas", json=[{"x": x} for x in (1.5, "1.500", "1.500,25")])
+        np.testing.assert_allclose(served, [2.5, 2.5, 1501.25], rtol=1e-6)
+
+
 class SparseFormats(ScoringCase):
     def test_nested_and_omitted_json_fields(self):
         random = np.random.default_rng(7)

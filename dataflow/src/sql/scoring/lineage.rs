@@ -6,8 +6,9 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, TableReference};
 use datafusion::logical_expr::utils::{merge_schema, split_conjunction};
-use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, Operator};
+use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, Join, JoinType, LogicalPlan, Operator};
 
+use super::joins::JoinSide;
 use super::predicates::unmark;
 
 /// Indices into [`ColumnLineage::origins`].
@@ -46,13 +47,37 @@ pub(super) struct PredicateUse {
     pub affects_other_rows: bool,
 }
 
+/// One use of an inner, left or right join.
+pub(super) struct JoinUse {
+    pub is_inner: bool,
+    /// The left and the right input.
+    inputs: [JoinInput; 2],
+}
+
+impl JoinUse {
+    /// Returns the input on one side, and the other input.
+    pub fn split(&self, side: JoinSide) -> (&JoinInput, &JoinInput) {
+        let [left, right] = &self.inputs;
+        if side == JoinSide::Left { (left, right) } else { (right, left) }
+    }
+}
+
+/// One input of a join.
+pub(super) struct JoinInput {
+    /// An origin that is added to all columns of this input, so it shows what depends on them after the join.
+    pub marker: usize,
+    /// Whether making this input optional only adds the other input's rows without a match to the query's result.
+    pub may_be_optional: bool,
+}
+
 /// The lineage of a plan.
 #[derive(Default)]
 pub(super) struct ColumnLineage {
-    /// `None` stands for the result of an aggregate, a window function or a subquery.
+    /// `None` stands for the result of an aggregate, a window function or a subquery, or for the input of a join.
     pub origins: Vec<Option<ScanColumn>>,
     pub outputs: Vec<(String, ValueSources)>,
     pub predicates: Vec<PredicateUse>,
+    pub joins: Vec<JoinUse>,
     /// The origins of join conditions and unmarked filters.
     pub conditions: OriginSet,
     /// The origins that rows are grouped, sorted or deduplicated by.
@@ -127,7 +152,31 @@ impl ColumnLineage {
             inputs.push(sources);
         }
         self.trace_row_selection(plan, &scope, &inputs, consumer);
-        self.trace_outputs(plan, &scope, inputs)
+        let mut outputs = self.trace_outputs(plan, &scope, inputs);
+        if let P::Join(join) = plan
+            && matches!(join.join_type, JoinType::Inner | JoinType::Left | JoinType::Right)
+        {
+            self.mark_join_inputs(join, &mut outputs, consumer);
+        }
+        outputs
+    }
+
+    /// Records a join, and adds the marker of each input to the output columns that come from it.
+    fn mark_join_inputs(&mut self, join: &Join, outputs: &mut [ValueSources], consumer: RowConsumer) {
+        let conjuncts: Vec<&Expr> = join.filter.iter().flat_map(split_conjunction).collect();
+        let inputs = [&join.left, &join.right].map(|input| {
+            // A conjunct that does not read this input filters the other one, and would stop doing so in an outer join.
+            let reads_input =
+                |conjunct: &&Expr| conjunct.column_refs().into_iter().any(|column| input.schema().has_column(column));
+            let marker = self.origins.len();
+            self.origins.push(None);
+            JoinInput { marker, may_be_optional: consumer == RowConsumer::Result && conjuncts.iter().all(reads_input) }
+        });
+        let left_width = join.left.schema().fields().len();
+        for (at, sources) in outputs.iter_mut().enumerate() {
+            sources.all.insert(inputs[usize::from(at >= left_width)].marker);
+        }
+        self.joins.push(JoinUse { is_inner: join.join_type == JoinType::Inner, inputs });
     }
 
     /// Records what decides which rows a node returns.
@@ -265,6 +314,9 @@ impl ColumnLineage {
     }
 }
 
+/// Functions with a numeric result that reject floats, or treat them differently from integers.
+const INTEGER_FUNCTIONS: [&str; 8] = ["array_element", "bit_and", "bit_or", "bit_xor", "factorial", "gcd", "hash_random", "lcm"];
+
 /// Returns whether an operation may fail or give another result if its integer operands are replaced by floats. This
 /// holds for integer division, bitwise operators, hashes, and anything that makes text or a date.
 fn needs_integers(expr: &Expr, schema: &DFSchema) -> bool {
@@ -276,7 +328,9 @@ fn needs_integers(expr: &Expr, schema: &DFSchema) -> bool {
             op: O::BitwiseAnd | O::BitwiseOr | O::BitwiseXor | O::BitwiseShiftLeft | O::BitwiseShiftRight,
             ..
         }) => true,
-        Expr::ScalarFunction(call) if call.name() == "hash_random" => true,
+        Expr::ScalarFunction(call) if INTEGER_FUNCTIONS.contains(&call.name()) => true,
+        Expr::AggregateFunction(call) => INTEGER_FUNCTIONS.contains(&call.func.name()),
+        Expr::WindowFunction(call) => INTEGER_FUNCTIONS.contains(&call.fun.name()),
         Expr::BinaryExpr(_) | Expr::ScalarFunction(_) | Expr::Cast(_) | Expr::TryCast(_) => {
             kind().is_none_or(|kind| !kind.is_numeric() && kind != DataType::Boolean)
         }

@@ -2,23 +2,27 @@
 //!
 //! The query is planned over the tables as training saw them, and its column lineage shows what the model depends on:
 //!
-//! * Filters that only serve the label are removed, because new rows have no label.
+//! * Filters that only serve the label are removed, because new rows have no label. Inner joins that only supply the
+//!   label become outer joins.
 //! * A view in front of each table converts columns to their training types, and adds nulls for absent columns that the
 //!   model does not need.
 //! * Output columns that depend on those nulls are removed again.
 
+mod joins;
 mod lineage;
 mod predicates;
+mod printing;
 mod tables;
 mod usage;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use sheaf_job::{Format, Job, JobError, LabelUse, ScoringInput, Table};
 
+use self::joins::{JoinCounter, JoinSide};
 use self::lineage::ColumnLineage;
 use self::predicates::PredicateCounter;
 use self::tables::TableComparison;
@@ -57,7 +61,7 @@ impl JobQuery {
 pub(crate) struct Adaptation {
     /// Warnings about the tables.
     pub(crate) warnings: Vec<String>,
-    /// The query with no change but the removed filters, if there were any. Files must be pruned by this one.
+    /// The query with no change but the removed filters and the outer joins, if a filter was removed. Files must be pruned by this one.
     pub(crate) unfiltered: Option<JobQuery>,
 }
 
@@ -91,8 +95,10 @@ pub(crate) fn adapt<'a>(
         let marked_views: Vec<ViewText> =
             query.views[..visible].iter().map(|view| ViewText { sql: counter.mark(&view.sql), ..view.clone() }).collect();
         let marked = counter.mark(&input.query);
+        let marked = JobQuery { path: String::new(), text: marked, views: marked_views };
+        let join_count = if input.labels == LabelUse::Required { 0 } else { count_joins(&marked) };
         let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
-        if !may_drop_filters && !compared.iter().any(TableComparison::differs) {
+        if !may_drop_filters && join_count == 0 && !compared.iter().any(TableComparison::differs) {
             return Adaptation::default();
         }
         let training_shape = |table: &TableShape| {
@@ -102,13 +108,29 @@ pub(crate) fn adapt<'a>(
                 .map_or_else(|| table.clone(), TableComparison::training_shape)
         };
         let shapes: Vec<TableShape> = tables.iter().map(training_shape).collect();
-        let Ok(plan) = plan_views(session, job, &shapes, &marked_views, &marked, now_ns).await else {
+        let Ok(plan) = plan_views(session, job, &shapes, &marked, now_ns).await else {
             return Adaptation::default();
         };
 
         let lineage = ColumnLineage::trace(&plan);
         let absent: ColumnSet<'_> = compared.iter().flat_map(TableComparison::absent_columns).collect();
         let usage = QueryUsage::analyse(&lineage, input, &job.columns, &absent);
+        let mut label_joins = BTreeMap::new();
+        for side in [JoinSide::Left, JoinSide::Right] {
+            let is_candidate = lineage.joins.iter().any(|join| join.is_inner && usage.supplies_label(join, side));
+            // A plan does not say where its joins are in the text, so each join is tried as an outer join.
+            for number in 0..if is_candidate { join_count } else { 0 } {
+                let mut trial = marked.clone();
+                make_outer_joins(&mut trial, None, &BTreeMap::from([(number, side)]));
+                let Ok(plan) = plan_views(session, job, &shapes, &trial, now_ns).await else { continue };
+                let changed = ColumnLineage::trace(&plan);
+                if is_label_join(&lineage, &changed, &QueryUsage::analyse(&changed, input, &job.columns, &absent), side) {
+                    label_joins.insert(number, side);
+                }
+            }
+        }
+        // Removing a filter may remove the joins of a subquery, which would renumber the others.
+        make_outer_joins(query, model_view, &label_joins);
         remove_filters(query, model_view, &usage.label_filters);
         let unfiltered = (!usage.label_filters.is_empty()).then(|| query.clone());
         // Without SQL of its own, the query names no column that would need a placeholder.
@@ -129,25 +151,52 @@ async fn plan_views(
     session: &SessionContext,
     job: &Job,
     tables: &[TableShape],
-    views: &[ViewText],
-    sql: &str,
+    query: &JobQuery,
     now_ns: i64,
 ) -> Result<LogicalPlan, JobError> {
     let mut scope = Scope::new(session, tables)?;
     let known = Names::default();
-    for view in views {
+    for view in &query.views {
         let (view_sql, _) = history::specialize_view(&view.sql, &scope)?;
         let (plan, ..) = plan_as_written(&scope, &known, &view_sql, &job.params, now_ns, &view.path).await?;
         scope.add_view(view, plan)?;
     }
-    Ok(plan_as_written(&scope, &known, sql, &job.params, now_ns, "").await?.0)
+    Ok(plan_as_written(&scope, &known, &query.text, &job.params, now_ns, "").await?.0)
+}
+
+/// Returns the SQL of the model's query and of the views before it, in the order of the job.
+fn model_texts(query: &mut JobQuery, model_view: Option<usize>) -> impl Iterator<Item = &mut String> {
+    let views = query.views.iter_mut().take(model_view.map_or(usize::MAX, |at| at + 1)).map(|view| &mut view.sql);
+    views.chain(model_view.is_none().then_some(&mut query.text))
+}
+
+/// Returns the number of inner joins that could become outer joins.
+fn count_joins(query: &JobQuery) -> usize {
+    make_outer_joins(&mut query.clone(), None, &BTreeMap::new())
+}
+
+/// Turns some inner joins of the model's query and the views before it into outer joins. Returns the number of inner joins.
+fn make_outer_joins(query: &mut JobQuery, model_view: Option<usize>, optional: &BTreeMap<usize, JoinSide>) -> usize {
+    let mut counter = JoinCounter::default();
+    for sql in model_texts(query, model_view) {
+        *sql = counter.make_outer(sql, optional);
+    }
+    counter.count
+}
+
+/// Returns whether the join that is an outer join only in the plan `changed` supplies nothing but the label, in all its uses.
+fn is_label_join(original: &ColumnLineage, changed: &ColumnLineage, usage: &QueryUsage<'_>, side: JoinSide) -> bool {
+    let pairs = original.joins.iter().zip(&changed.joins);
+    let mut uses = pairs.filter(|(before, after)| before.is_inner != after.is_inner).peekable();
+    original.joins.len() == changed.joins.len()
+        && uses.peek().is_some()
+        && uses.all(|(_, join)| usage.only_supplies_label(join, side))
 }
 
 /// Removes predicates from the model's query and the views before it, numbering them as they were marked.
 fn remove_filters(query: &mut JobQuery, model_view: Option<usize>, numbers: &BTreeSet<usize>) {
     let mut counter = PredicateCounter::default();
-    let views = query.views.iter_mut().take(model_view.map_or(usize::MAX, |at| at + 1)).map(|view| &mut view.sql);
-    for sql in views.chain(model_view.is_none().then_some(&mut query.text)) {
+    for sql in model_texts(query, model_view) {
         *sql = counter.remove(sql, numbers);
     }
 }

@@ -9,9 +9,8 @@ use std::ops::ControlFlow;
 
 use datafusion::logical_expr::{BinaryExpr, Expr as PlanExpr, Operator};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Select, Value, VisitorMut};
-use sheaf_job::history::HistorySpec;
 
-use crate::sql::text;
+use super::printing::rewrite_text;
 use crate::sql::walk::walk;
 
 const MARKER: &str = "sheaf predicate ";
@@ -38,17 +37,12 @@ impl PredicateCounter {
         self.rewrite(sql, |number, _| numbers.contains(&number).then(|| Expr::value(Value::Boolean(true))))
     }
 
-    /// Text in which nothing is replaced stays as it is, so that errors keep their line and column.
     fn rewrite(&mut self, sql: &str, replace: impl FnMut(usize, &Expr) -> Option<Expr>) -> String {
-        // The view of a `history` section is generated again when it is planned. Its filters define features.
-        if !matches!(HistorySpec::from_view(sql), Ok(None)) {
-            return sql.to_owned();
-        }
-        // The planner reports a syntax error later.
-        let Ok(mut statement) = text::parse(sql, "") else { return sql.to_owned() };
-        let mut visitor = PredicateVisitor { count: &mut self.count, replace, depth: 0, is_changed: false };
-        let ControlFlow::Continue(()) = walk(&mut statement, &mut visitor);
-        if visitor.is_changed { statement.to_string() } else { sql.to_owned() }
+        rewrite_text(sql, |statement| {
+            let mut visitor = PredicateVisitor { count: &mut self.count, replace, depth: 0, is_changed: false };
+            let ControlFlow::Continue(()) = walk(statement, &mut visitor);
+            visitor.is_changed
+        })
     }
 }
 

@@ -1,10 +1,11 @@
-//! Decides from a query's lineage which filters only serve the label, and which table columns scoring needs.
+//! Decides from a query's lineage which filters and joins only serve the label, and which table columns scoring needs.
 
 use std::collections::{BTreeSet, HashSet};
 
 use sheaf_job::{LabelUse, Roles, ScoringInput};
 
-use super::lineage::{ColumnLineage, OriginSet, PredicateUse, ValueSources};
+use super::joins::JoinSide;
+use super::lineage::{ColumnLineage, JoinUse, OriginSet, PredicateUse, ValueSources};
 
 /// Columns as pairs of a table name and a column name.
 pub(super) type ColumnSet<'a> = HashSet<(&'a str, &'a str)>;
@@ -21,6 +22,12 @@ pub(super) struct QueryUsage<'a> {
     pub computed: ColumnSet<'a>,
     /// The columns for which it matters whether their type is an integer or a float.
     pub integer_sensitive: ColumnSet<'a>,
+    /// The origins of the features.
+    feature_origins: OriginSet,
+    /// The origins of the target and the weight.
+    label_origins: OriginSet,
+    /// The origins that identify the rows, or that a condition which stays depends on.
+    row_origins: OriginSet,
 }
 
 impl<'a> QueryUsage<'a> {
@@ -58,16 +65,33 @@ impl<'a> QueryUsage<'a> {
         let label_filters = &numbers(dropped) - &numbers(kept);
 
         let filters = lineage.predicates.iter().filter(|predicate| !label_filters.contains(&predicate.number));
-        let needed = (features.all.iter().chain(&lineage.conditions))
-            .chain(filters.flat_map(|predicate| &predicate.sources.all))
-            .chain(lineage.keys.difference(&label.all));
+        let conditions: OriginSet =
+            lineage.conditions.iter().chain(filters.flat_map(|predicate| &predicate.sources.all)).copied().collect();
+        let needed = features.all.iter().chain(&conditions).chain(lineage.keys.difference(&label.all));
         Self {
             needed: columns_of(lineage, needed),
             label: columns_of(lineage, label.all.iter().filter(|_| input.labels == LabelUse::Required)),
             computed: columns_of(lineage, &lineage.computed),
             integer_sensitive: columns_of(lineage, &lineage.integer_sensitive),
             label_filters,
+            row_origins: &conditions | &identity.all,
+            feature_origins: features.all,
+            label_origins: label.all,
         }
+    }
+
+    /// Returns whether one side of a join supplies the label and no feature, while the other side supplies features.
+    pub fn supplies_label(&self, join: &JoinUse, side: JoinSide) -> bool {
+        let (own, other) = join.split(side);
+        own.may_be_optional
+            && self.label_origins.contains(&own.marker)
+            && !self.feature_origins.contains(&own.marker)
+            && self.feature_origins.contains(&other.marker)
+    }
+
+    /// Returns whether, in addition, no key and no condition that stays reads that side.
+    pub fn only_supplies_label(&self, join: &JoinUse, side: JoinSide) -> bool {
+        self.supplies_label(join, side) && !self.row_origins.contains(&join.split(side).0.marker)
     }
 }
 

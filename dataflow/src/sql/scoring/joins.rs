@@ -1,0 +1,83 @@
+//! Turns inner joins into outer joins, so that a table of labels does not remove the rows that have no label yet.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{JoinConstraint, JoinOperator, Select, TableFactor, TableWithJoins, VisitorMut};
+
+use super::printing::rewrite_text;
+use crate::sql::walk::walk;
+
+/// An input of a join.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum JoinSide {
+    Left,
+    Right,
+}
+
+/// Numbers the inner joins of the texts that it is given, in order.
+#[derive(Default)]
+pub(super) struct JoinCounter {
+    /// The number of inner joins so far.
+    pub count: usize,
+}
+
+impl JoinCounter {
+    /// Returns the SQL with outer joins for the numbers in `optional`, which holds the side that may lack a matching row.
+    pub fn make_outer(&mut self, sql: &str, optional: &BTreeMap<usize, JoinSide>) -> String {
+        rewrite_text(sql, |statement| {
+            let mut visitor = JoinVisitor { count: &mut self.count, optional, is_changed: false };
+            let ControlFlow::Continue(()) = walk(statement, &mut visitor);
+            visitor.is_changed
+        })
+    }
+}
+
+struct JoinVisitor<'a> {
+    count: &'a mut usize,
+    optional: &'a BTreeMap<usize, JoinSide>,
+    is_changed: bool,
+}
+
+impl JoinVisitor<'_> {
+    fn visit_joins(&mut self, from: &mut TableWithJoins) {
+        for join in &mut from.joins {
+            let (JoinOperator::Join(constraint) | JoinOperator::Inner(constraint)) = &join.join_operator else { continue };
+            // Lateral joins stay, because their right side is computed from the left one.
+            let is_independent = matches!(
+                join.relation,
+                TableFactor::Table { args: None, .. }
+                    | TableFactor::Derived { lateral: false, .. }
+                    | TableFactor::NestedJoin { .. }
+            );
+            if !is_independent || matches!(constraint, JoinConstraint::None) {
+                continue;
+            }
+            if let Some(side) = self.optional.get(&*self.count) {
+                join.join_operator = match side {
+                    JoinSide::Left => JoinOperator::Right(constraint.clone()),
+                    JoinSide::Right => JoinOperator::Left(constraint.clone()),
+                };
+                self.is_changed = true;
+            }
+            *self.count += 1;
+        }
+    }
+}
+
+impl VisitorMut for JoinVisitor<'_> {
+    type Break = Infallible;
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<Infallible> {
+        select.from.iter_mut().for_each(|from| self.visit_joins(from));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<Infallible> {
+        if let TableFactor::NestedJoin { table_with_joins, .. } = table {
+            self.visit_joins(table_with_joins);
+        }
+        ControlFlow::Continue(())
+    }
+}
