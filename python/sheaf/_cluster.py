@@ -163,7 +163,8 @@ def cluster(
     """A cluster to run jobs on.
 
     With a context or an address it is one that stands: `job.run(on=sheaf.cluster("prod"))`. Else it is this session's
-    own, started anew with so many worker processes, memory (`"4GiB"`) and threads of each.
+    own, which is restarted with `workers` processes, each with the given `memory` (`"4GiB"`) and `threads`. By default,
+    the workers divide the machine's cores and 70% of its memory (or of the cgroup limit) among them.
     """
     if context is not None or address is not None:
         if any(option is not None for option in (workers, memory, threads)):
