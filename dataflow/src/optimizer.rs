@@ -12,6 +12,7 @@ use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, Oper
 use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
+use crate::sql::deadline::DeadlineRule;
 use crate::sql::restore;
 
 /// Name of the rule that pushes filters down.
@@ -20,7 +21,8 @@ const PUSHES_FILTERS: &str = "push_down_filter";
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 type Rules = Vec<Rule>;
 
-/// The same rules in their order, with [`ExactBesideDistinct`] in place of the rule that it holds back.
+/// The same rules in their order, with [`ExactBesideDistinct`] in place of the rule that it holds back. Each checks the
+/// planning deadline.
 pub fn exact(rules: Rules) -> Rules {
     let held_back = SingleDistinctToGroupBy::new();
     let replace = |rule: Rule| -> Rule {
@@ -31,7 +33,7 @@ pub fn exact(rules: Rules) -> Rules {
             _ => rule,
         }
     };
-    rules.into_iter().map(replace).collect()
+    rules.into_iter().map(|rule| Arc::new(DeadlineRule(replace(rule))) as Rule).collect()
 }
 
 /// `sum(y), count(DISTINCT x)` becomes sums of `y` for each `x`, and then a sum of these: right for integers and

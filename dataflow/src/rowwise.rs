@@ -1,6 +1,8 @@
 //! A row-wise query, compiled: which columns of the table it reads, and the filters and projections that turn a
 //! batch of them into prepared columns. Every worker compiles the same query to the same steps.
 
+mod bundled;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -55,6 +57,19 @@ impl Rowwise {
         columns: Option<&[String]>,
         path: &str,
     ) -> Result<Self, DataError> {
+        match bundled::find_table(plan) {
+            Some(table) => bundled::compile(session, plan, &table, columns, path),
+            None => Self::compile_columns(session, plan, columns, path),
+        }
+    }
+
+    /// Compiles the columns of a plan as they are. A bundle counts as one column.
+    fn compile_columns(
+        session: &SessionContext,
+        plan: &LogicalPlan,
+        columns: Option<&[String]>,
+        path: &str,
+    ) -> Result<Self, DataError> {
         let failed = |e: DataFusionError| DataError::Job(JobError::at(path, sql::message(&e)));
         if let Some(selection) = Self::select_from_scan(plan, columns, path)? {
             return Ok(selection);
@@ -63,7 +78,7 @@ impl Rowwise {
             None => plan.clone(),
             Some(names) => narrow(plan, names).map_err(failed)?,
         };
-        let plan = session.state().optimize(&plan).map_err(failed)?;
+        let plan = sql::deadline::optimize(session, &plan).map_err(failed)?;
         let mut compiled = Self {
             source: Vec::new(),
             input: Arc::new(Schema::empty()),

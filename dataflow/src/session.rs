@@ -12,6 +12,7 @@ use datafusion::optimizer::Optimizer;
 use datafusion::prelude::{SQLOptions, SessionConfig, SessionContext};
 use object_store::ObjectStore;
 
+use crate::sql::bundles::{BundlePlanner, sort_key};
 use crate::stores::Stores;
 use crate::{functions, optimizer, physical, types};
 
@@ -39,11 +40,13 @@ impl Stores {
             .with_table_functions(HashMap::new())
             .with_optimizer_rules(optimizer::exact(Optimizer::default().rules))
             .with_physical_optimizer_rules(physical::rules())
+            .with_query_planner(Arc::new(BundlePlanner))
             .build();
         let context = SessionContext::new_with_state(state);
         for function in functions::all(now_ns) {
             context.register_udf(function);
         }
+        context.register_udf(sort_key::tie_breaker());
         let ours = [functions::extremes::min(), functions::extremes::max(), functions::only_value::only_row()];
         let ours = ours.into_iter().chain([functions::ascending::array(), functions::ascending::string()]);
         let ours = ours.chain([functions::percentile::percentile_cont()]);

@@ -122,8 +122,8 @@ pub(crate) fn numbered(given: &[String]) -> Vec<String> {
     names
 }
 
-/// The number of columns from which on a table counts as wide: plans then avoid projections that change nothing, because
-/// DataFusion plans a projection in time quadratic in its width.
+/// The number of columns from which on a table counts as wide. DataFusion plans a projection in time quadratic in its width, so
+/// the columns of such a table are planned in [`crate::sql::bundles`].
 pub(crate) const WIDE_COLUMNS: usize = 256;
 
 /// Returns the position of each column by its name, for callers that look up many. `Schema::index_of` searches linearly.

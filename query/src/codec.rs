@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_dataflow::functions::kept::{self, Kept};
 use sheaf_dataflow::physical::{BeyondExec, UnionInTurnExec, WholeExec};
 use sheaf_dataflow::scan::rows::{arrived, carried};
+use sheaf_dataflow::sql::bundles::{BatchLayout, BundleExec};
 use sheaf_job::Format;
 
 use super::bucket::{BucketExec, Buckets};
@@ -41,6 +42,8 @@ enum Node {
     InTurn,
     /// A scan of files that are read row by row. Behind its line stands a scan of Arrow files, which the engine's plans know.
     Rows(Format),
+    /// Bundles the columns of a wide table, or expands them.
+    Bundle(BatchLayout),
 }
 
 /// Between a line and what stands behind it.
@@ -108,6 +111,7 @@ impl PhysicalExtensionCodec for Codec {
         Ok(match node {
             Node::Bucket(buckets) => Arc::new(BucketExec::try_new(input, buckets)?),
             Node::Shards(writing) => Arc::new(ShardsExec::new(input, writing)),
+            Node::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
             Node::Whole => input,
             Node::Beyond => Arc::new(BeyondExec::new(input)?),
             Node::Rows(_) | Node::InTurn => return Err(DataFusionError::Internal("no scan or union has one input".to_owned())),
@@ -124,6 +128,8 @@ impl PhysicalExtensionCodec for Codec {
             Node::Bucket(bucket.buckets().clone())
         } else if let Some(shards) = node.downcast_ref::<ShardsExec>() {
             Node::Shards(shards.writing().clone())
+        } else if let Some(bundle) = node.downcast_ref::<BundleExec>() {
+            Node::Bundle(bundle.layout().clone())
         } else if node.is::<WholeExec>() {
             Node::Whole
         } else if node.is::<BeyondExec>() {

@@ -41,6 +41,7 @@ const HIDDEN: &[&str] = &[
     "null_fields",
     "only_row",
     "only_value",
+    "tie_breaker",
     "time_in_range",
     "version",
 ];

@@ -60,6 +60,7 @@ impl RelationPlanner for TrueDependencyPlanner {
         }
         let alias = alias.replace(TableAlias { explicit: true, name: Ident::new(DELEGATED), columns: Vec::new(), at: None });
         let mut plan = context.plan(relation)?;
+        crate::sql::deadline::check()?;
         if !plan.schema().functional_dependencies().is_empty() {
             plan = remove_false(plan)?;
         }

@@ -31,6 +31,9 @@ pub use settings::QuerySettings;
 use shielded::shielded;
 pub use whole::WholeExec;
 
+use crate::sql::bundles;
+use crate::sql::deadline::DeadlineRule;
+
 /// Name of the rule that decides whether a join's side is given to all tasks or both are cut alike.
 pub const MODES: &str = "join_selection";
 
@@ -53,7 +56,7 @@ pub fn rules() -> Rules {
     rules.retain(|rule| rule.name() != HINTS_SCANS);
     rules.insert(after_modes(&rules), Arc::new(UnionsInTurn));
     rules.insert(after_modes(&rules), Arc::new(StateNeeds));
-    rules
+    rules.into_iter().map(|rule| Arc::new(DeadlineRule(rule)) as _).collect()
 }
 
 /// Where joins have their mode, and there is no order of rows yet.
@@ -68,7 +71,7 @@ pub fn row_bytes(node: &dyn ExecutionPlan) -> usize {
 
 /// The same of any columns.
 pub fn width(columns: &Schema) -> usize {
-    columns.fields().iter().map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES)).sum()
+    bundles::flat_fields(columns).map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES)).sum()
 }
 
 /// Bytes of all rows that a node gives, as far as statistics tell; where they do not, those of the tables below it.

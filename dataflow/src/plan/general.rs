@@ -14,7 +14,7 @@ use sheaf_job::{Job, JobError, Param};
 use super::{Lone, Needs, Planned, check_key, of_tables, shard_rows, specs, warnings};
 use crate::dataset::{Dataset, FORMAT, QueryTable, Source, View};
 use crate::error::DataError;
-use crate::sql::{self, Query, QueryShape, TableShape};
+use crate::sql::{self, Query, QueryShape, TableShape, bundles, deadline};
 use crate::stores::Stores;
 use crate::table::{self, OpenTable};
 use crate::{physical, queries, rowwise, scan, sink};
@@ -70,7 +70,7 @@ impl General {
         let views = sql::view_texts(views);
         let query = sql::plan(session, &shapes, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
         let plan = query.unordered(&self.path).plan;
-        let schema = rowwise::prepared_schema(plan.schema().as_arrow(), &self.path)?;
+        let schema = rowwise::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
         if schema.fields().is_empty() {
             return Err(JobError::at(&self.path, "the query gives no columns").into());
         }
@@ -81,6 +81,9 @@ impl General {
     fn prepared(&self, plan: LogicalPlan, schema: &SchemaRef) -> Result<LogicalPlan, DataError> {
         let failed = |e| DataError::Job(JobError::at(&self.path, sql::message(&e)));
         let given = Arc::clone(plan.schema());
+        if bundles::has_bundles(given.as_arrow()) {
+            return bundles::expand(plan, true).map_err(failed);
+        }
         // A projection that converts nothing is left out where it would be slow to plan.
         let has_prepared_types = given.fields().iter().zip(schema.fields()).all(|(own, to)| own.data_type() == to.data_type());
         if has_prepared_types && given.fields().len() >= crate::types::WIDE_COLUMNS {
@@ -127,7 +130,7 @@ pub(super) async fn plan(
     queries::check_column(job, &schema)?;
     let failed = |e| DataError::Job(JobError::at(&general.path, sql::message(&e)));
     let state = session.state();
-    let optimised = state.optimize(&logical).map_err(failed)?;
+    let optimised = deadline::optimize(&session, &logical).map_err(failed)?;
     let operators = state.query_planner().create_physical_plan(&optimised, &state).await.map_err(failed)?;
     let odd = [of_tables(&open, query), sql::history::zone_warnings(job, &open)?].concat();
     let rows = match &query.shape {

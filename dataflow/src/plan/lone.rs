@@ -13,6 +13,7 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 
 use crate::physical::width;
+use crate::sql::bundles;
 
 /// Most bytes that such a query reads, of files as of columns: some tenths of a second for one thread.
 const MOST_BYTES: usize = 32 << 20;
@@ -49,6 +50,7 @@ fn read(query: &LogicalPlan) -> Result<Option<usize>> {
             P::TableScan(scan) => scanned(scan),
             P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Union(_) | P::Limit(_) | P::Sort(_) => Some(0),
             P::Window(_) | P::Aggregate(_) | P::Distinct(_) | P::Values(_) | P::EmptyRelation(_) => Some(0),
+            _ if bundles::is_expansion(node) => Some(0),
             _ => None,
         };
         read = read.zip(more).map(|(read, more)| read.saturating_add(more));

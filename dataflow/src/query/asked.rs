@@ -14,7 +14,7 @@ use super::{QueryRequest, failure};
 use crate::error::DataError;
 use crate::reading::{self, BY_FIRST_RULES};
 use crate::scan::{self, pinned};
-use crate::sql::{self, Query, TableShape, ViewText};
+use crate::sql::{self, Query, TableShape, ViewText, bundles, deadline};
 use crate::stores::Stores;
 use crate::table::{self, OpenTable, Question};
 
@@ -78,7 +78,8 @@ impl Asked {
             provider: None,
         }));
         let query = sql::plan_question(session, &shapes, &views, &request.sql, &request.params, request.now_ns, path).await?;
-        let logical = session.state().optimize(&limited(&query, request.stop_after)?).map_err(|e| failure(&e))?;
+        let logical = deadline::optimize(session, &limited(&query, request.stop_after)?);
+        let logical = logical.and_then(|plan| bundles::expand(plan, false)).map_err(|e| failure(&e))?;
         Ok(Self { tables: open, query, logical })
     }
 

@@ -188,7 +188,7 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     // Its warnings are about JSON files only.
     scoring::adapt(session, job, (&shapes, &[]), &mut adapted, now_ns).await;
     let JobQuery { path, text, views } = adapted;
-    let query = sql::plan(session, &shapes, &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
+    let query = sql::plan_without_bundles(session, &shapes, &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
     Ok(PlannedTable { all, query, path })
 }
 

@@ -16,6 +16,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use sheaf_job::JobError;
 
+use super::bundles::{self, ColumnBundles};
 use super::{Planned, TableShape, ViewText, message};
 use crate::optimizer::dependencies::TrueDependencyPlanner;
 
@@ -23,29 +24,44 @@ use crate::optimizer::dependencies::TrueDependencyPlanner;
 pub(super) struct Scope {
     /// Plans over them.
     pub(super) state: SessionState,
-    /// Names and columns, for messages.
+    /// Names and columns, without bundles.
     pub(super) columns: Vec<(String, SchemaRef)>,
+    /// The bundles that the tables have in place of some columns.
+    pub(super) bundles: Option<ColumnBundles>,
     schema: Arc<MemorySchemaProvider>,
 }
 
 impl Scope {
     pub(super) fn new(session: &SessionContext, tables: &[TableShape]) -> Result<Self, JobError> {
+        Self::with_bundles(session, tables, None)
+    }
+
+    pub(super) fn with_bundles(
+        session: &SessionContext,
+        tables: &[TableShape],
+        bundles: Option<ColumnBundles>,
+    ) -> Result<Self, JobError> {
         let schema = Arc::new(MemorySchemaProvider::new());
         let state = state(session, Arc::clone(&schema)).map_err(|e| JobError::at("tables", message(&e)))?;
-        let mut scope = Self { state, columns: Vec::new(), schema };
+        let mut scope = Self { state, columns: Vec::new(), bundles, schema };
         for table in tables {
             let shape = || Arc::new(Shape(Arc::clone(&table.schema))) as Arc<dyn TableProvider>;
-            let provider = table.provider.clone().unwrap_or_else(shape);
-            scope.add(&table.name, provider, &format!("tables.{}", table.name))?;
+            let mut provider = table.provider.clone().unwrap_or_else(shape);
+            let columns = provider.schema();
+            if let Some(bundles) = &scope.bundles {
+                provider = bundles.bundle_table(provider);
+            }
+            scope.add(&table.name, provider, columns, &format!("tables.{}", table.name))?;
         }
         Ok(scope)
     }
 
     /// Makes a planned view visible to what comes after it, and where it says so, in place of what had its name.
     pub(super) fn add_view(&mut self, view: &ViewText, plan: LogicalPlan) -> Result<(), JobError> {
-        let fields = plan.schema().fields();
-        for (i, field) in fields.iter().enumerate() {
-            if fields.iter().take(i).any(|f| f.name() == field.name()) {
+        let columns = Arc::new(bundles::flat_schema(plan.schema().as_arrow()));
+        let mut names = BTreeSet::new();
+        for field in columns.fields() {
+            if !names.insert(field.name().clone()) {
                 return Err(JobError::at(&view.path, format!("column `{}` stands twice in the view", field.name()))
                     .hint("name one of them with AS"));
             }
@@ -54,14 +70,14 @@ impl Scope {
             self.columns.retain(|(name, _)| *name != view.name);
             self.schema.deregister_table(&view.name).map_err(|e| JobError::at(&view.path, message(&e)))?;
         }
-        self.add(&view.name, Arc::new(ViewTable::new(plan, None)), &view.path)
+        self.add(&view.name, Arc::new(ViewTable::new(plan, None)), columns, &view.path)
     }
 
-    fn add(&mut self, name: &str, provider: Arc<dyn TableProvider>, path: &str) -> Result<(), JobError> {
+    fn add(&mut self, name: &str, provider: Arc<dyn TableProvider>, columns: SchemaRef, path: &str) -> Result<(), JobError> {
         if self.schema.table_exist(name) {
             return Err(JobError::at(path, "the table name stands twice"));
         }
-        self.columns.push((name.to_owned(), provider.schema()));
+        self.columns.push((name.to_owned(), columns));
         let added = self.schema.register_table(name.to_owned(), provider);
         added.map(|_| ()).map_err(|e| JobError::at(path, message(&e)))
     }

@@ -7,7 +7,7 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use sheaf_job::JobError;
 
-use super::message;
+use super::{bundles, message};
 
 /// Steps of a plan, views and WITH parts inlined.
 const MAX_NODES: usize = 4_000;
@@ -61,7 +61,7 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
 fn check_size(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let (mut steps, mut widest, mut columns, mut joined) = (0, 0, 0, 0);
     let walk = plan.apply_with_subqueries(|node| {
-        let width = node.schema().fields().len();
+        let width = bundles::flat_fields(node.schema().as_arrow()).count();
         (steps, widest, columns) = (steps + 1, width.max(widest), columns + width);
         joined += if matches!(node, LogicalPlan::Join(_)) { width } else { 0 };
         let enough = steps > MAX_NODES || widest > MAX_COLUMNS || columns > MAX_ALL_COLUMNS || joined > MAX_JOINED_COLUMNS;

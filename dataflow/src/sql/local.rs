@@ -15,7 +15,7 @@ use datafusion::physical_plan::collect;
 use datafusion::prelude::SessionContext;
 use sheaf_job::{JobError, Param};
 
-use super::{TableShape, ViewText, message, plan};
+use super::{TableShape, ViewText, message, plan_without_bundles};
 use crate::error::DataError;
 use crate::stores::Stores;
 
@@ -77,7 +77,7 @@ impl Local {
 
     /// Runs a query.
     pub async fn run(&self, sql: &str) -> Result<Answer, DataError> {
-        let query = plan(&self.session, &self.tables, &self.views, sql, &self.params, self.now_ns, "sql").await?;
+        let query = plan_without_bundles(&self.session, &self.tables, &self.views, sql, &self.params, self.now_ns, "sql").await?;
         let schema = Arc::clone(query.plan.schema().inner());
         let run = async {
             let physical = self.session.state().create_physical_plan(&query.plan).await?;

@@ -3,7 +3,9 @@
 //! It never reads a row.
 
 pub mod at_work;
+pub mod bundles;
 mod catalog;
+pub(crate) mod deadline;
 mod distinct_from;
 mod division;
 mod elsewhere;
@@ -38,6 +40,7 @@ use futures::future::BoxFuture;
 
 use crate::params;
 use crate::session::read_only;
+use bundles::ColumnBundles;
 use catalog::{Names, Scope};
 pub use local::{Answer, Local};
 pub use message::in_our_words;
@@ -45,7 +48,7 @@ pub(crate) use message::message;
 use message::planning_error;
 pub(crate) use reached::reached;
 pub(crate) use rules::restore;
-use sheaf_job::{JobError, Param};
+use sheaf_job::{ErrorKind, JobError, Param};
 use syntax::wide_table;
 pub(crate) use text::plan_expression;
 
@@ -101,7 +104,7 @@ pub(crate) enum QueryShape {
 /// A query that passed.
 #[derive(Debug, Clone)]
 pub(crate) struct Query {
-    /// The plan as written, views inlined, made reproducible, not optimised.
+    /// The plan as written, views inlined, made reproducible, not optimised. It may have [`bundles`].
     pub(crate) plan: LogicalPlan,
     /// What it needs.
     pub(crate) shape: QueryShape,
@@ -117,6 +120,8 @@ pub(crate) struct Query {
 
 /// Plans a query over tables and views; `path` names it in errors. A view sees the tables and the views before it. The
 /// order of a top-level ORDER BY is kept: whoever stores rows drops it with [`Query::unordered`].
+///
+/// The plan of a wide table may have [`bundles`] in place of columns. It must go through [`bundles::expand`] before it runs.
 pub(crate) async fn plan(
     session: &SessionContext,
     tables: &[TableShape],
@@ -126,7 +131,20 @@ pub(crate) async fn plan(
     now_ns: i64,
     path: &str,
 ) -> Result<Query, JobError> {
-    planned(session, tables, views, sql, values, now_ns, (path, false)).await
+    planned(&PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows: false }, true).await
+}
+
+/// The same as [`plan`], for callers that need every column in the plan by itself.
+pub(crate) async fn plan_without_bundles(
+    session: &SessionContext,
+    tables: &[TableShape],
+    views: &[ViewText],
+    sql: &str,
+    values: &BTreeMap<String, Param>,
+    now_ns: i64,
+    path: &str,
+) -> Result<Query, JobError> {
+    planned(&PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows: false }, false).await
 }
 
 /// The same for a question whose rows somebody looks at, and nothing is made of: a LIMIT at its end needs no order.
@@ -139,38 +157,57 @@ pub(crate) async fn plan_question(
     now_ns: i64,
     path: &str,
 ) -> Result<Query, JobError> {
-    planned(session, tables, views, sql, values, now_ns, (path, true)).await
+    planned(&PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows: true }, true).await
 }
 
-/// Plans the views and then the query.
-///
-/// The future is boxed because the body of an `async fn` is compiled again in every crate that polls it, and each of those
-/// crates also has to prove that it is `Send`. For DataFusion's generic SQL planner that takes minutes. The other entry
-/// points that return a `BoxFuture` (planning, opening a reader, running a query) do so for the same reason.
-#[inline(never)]
-fn planned<'a>(
+/// The arguments of [`plan`].
+struct PlanRequest<'a> {
     session: &'a SessionContext,
     tables: &'a [TableShape],
     views: &'a [ViewText],
     sql: &'a str,
     values: &'a BTreeMap<String, Param>,
     now_ns: i64,
-    (path, any_rows): (&'a str, bool),
-) -> BoxFuture<'a, Result<Query, JobError>> {
-    Box::pin(async move {
-        let mut scope = Scope::new(session, tables)?;
-        let mut known = Names::default();
-        for view in views {
-            let (view_sql, warnings) = history::specialize_view(&view.sql, &scope)?;
-            let Planned { mut query, relations } = one(&scope, &known, &view_sql, values, now_ns, (&view.path, false)).await?;
-            query.warnings.extend(warnings);
-            let planned = Planned { query: query.unordered(&view.path), relations };
-            known.add(view, &planned);
-            scope.add_view(view, planned.query.plan)?;
+    path: &'a str,
+    /// A LIMIT at the top may take any rows.
+    any_rows: bool,
+}
+
+/// Plans a request with bundles if that is allowed and possible, and otherwise without.
+///
+/// The future is boxed because the body of an `async fn` is compiled again in every crate that polls it, and each of those
+/// crates also has to prove that it is `Send`. For DataFusion's generic SQL planner that takes minutes. The other entry
+/// points that return a `BoxFuture` (planning, opening a reader, running a query) do so for the same reason.
+#[inline(never)]
+fn planned<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture<'a, Result<Query, JobError>> {
+    let texts = request.views.iter().map(|view| view.sql.as_str()).chain([request.sql]);
+    let mut bundles = if may_bundle { ColumnBundles::choose(request.tables, texts) } else { None };
+    Box::pin(deadline::limit(async move {
+        // Without bundles there is always a plan or an error, so this runs at most twice.
+        loop {
+            if let Some(query) = plan_in_scope(request, bundles.take()).await? {
+                return Ok(query);
+            }
         }
-        let planned = one(&scope, &known, sql, values, now_ns, (path, any_rows)).await?;
-        Ok(planned.query)
-    })
+    }))
+}
+
+/// Plans the views and then the query. Returns `None` if one of them cannot be planned with the bundles.
+async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>) -> Result<Option<Query>, JobError> {
+    let &PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows } = request;
+    let mut scope = Scope::with_bundles(session, tables, bundles)?;
+    let mut known = Names::default();
+    for view in views {
+        let (view_sql, warnings) = history::specialize_view(&view.sql, &scope)?;
+        let planned = one(&scope, &known, &view_sql, values, now_ns, (&view.path, false)).await?;
+        let Some(Planned { mut query, relations }) = planned else { return Ok(None) };
+        query.warnings.extend(warnings);
+        let planned = Planned { query: query.unordered(&view.path), relations };
+        known.add(view, &planned);
+        scope.add_view(view, planned.query.plan)?;
+    }
+    let planned = one(&scope, &known, sql, values, now_ns, (path, any_rows)).await?;
+    Ok(planned.map(|planned| planned.query))
 }
 
 /// A planned text, and how much it weighs.
@@ -193,6 +230,9 @@ async fn plan_as_written(
     let mut apart = false;
     let (plan, seen, used) = loop {
         let mut statement = text::parse(sql, path)?;
+        if let Some(bundles) = &scope.bundles {
+            bundles.bundle_select_lists(&mut statement);
+        }
         let seen = text::inspect(&mut statement, known, path)?;
         let used = params::bind(&mut statement, values, now_ns, path)?;
         if apart {
@@ -215,6 +255,15 @@ async fn plan_as_written(
     Ok((plan, seen, used))
 }
 
+/// Returns whether an error is about a column that no table has, so that planning without bundles would give it too.
+fn is_unknown_everywhere(error: &JobError, scope: &Scope) -> bool {
+    let ErrorKind::UnknownColumn(name) = &error.kind else { return false };
+    // DataFusion renames a repeated column `a` of a subquery to `a:1`.
+    let is_generated = name.starts_with(bundles::PREFIX) || name.contains(':');
+    !is_generated && scope.columns.iter().all(|(_, schema)| schema.column_with_name(name).is_none())
+}
+
+/// Plans one statement and applies Sheaf's rules. Returns `None` if the scope has bundles and the statement needs their columns.
 async fn one(
     scope: &Scope,
     known: &Names,
@@ -222,13 +271,21 @@ async fn one(
     values: &BTreeMap<String, Param>,
     now_ns: i64,
     (path, any_rows): (&str, bool),
-) -> Result<Planned, JobError> {
-    let (plan, seen, used) = plan_as_written(scope, known, sql, values, now_ns, path).await?;
+) -> Result<Option<Planned>, JobError> {
+    let needs_columns = |plan: &LogicalPlan| scope.bundles.is_some() && !bundles::only_passes_bundles(plan);
+    let (plan, seen, used) = match plan_as_written(scope, known, sql, values, now_ns, path).await {
+        Ok((plan, ..)) if needs_columns(&plan) => return Ok(None),
+        Err(error) if scope.bundles.is_some() && !is_unknown_everywhere(&error, scope) => return Ok(None),
+        written => written?,
+    };
     let divisions = division::warnings(&plan, path);
     syntax::check(&plan, path)?;
     let plan = rules::as_sql_has_it(plan, path)?;
     limits::check(&plan, path)?;
     let plan = rules::apply(plan, scope.state.config_options(), path, any_rows)?;
+    if needs_columns(&plan) {
+        return Ok(None);
+    }
     let inherited = known.of(&seen.views);
     let mut query = Query {
         shape: shape::of(&plan),
@@ -240,7 +297,7 @@ async fn one(
     };
     query.params.extend(used.names);
     query.warnings.extend(divisions);
-    Ok(Planned { query, relations: seen.relations })
+    Ok(Some(Planned { query, relations: seen.relations }))
 }
 
 impl Query {

@@ -174,7 +174,8 @@ impl<'q> Sieve<'q> {
 
     async fn ask(&self, stores: &Stores, files: &[TableShape], probe: &str) -> Option<BTreeSet<u64>> {
         let session = stores.session(self.question.now_ns);
-        let query = sql::plan(&session, files, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
+        let query =
+            sql::plan_without_bundles(&session, files, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
         let plan = session.state().create_physical_plan(&query.plan).await.ok()?;
         let mut found = BTreeSet::new();
         for batch in collect(plan, session.task_ctx()).await.ok()? {
@@ -192,7 +193,8 @@ impl<'q> Sieve<'q> {
         let provider: Arc<dyn TableProvider> = Arc::new(MemTable::try_new(Arc::clone(&schema), vec![Vec::new()]).ok()?);
         let table = [TableShape { name: self.name.to_owned(), schema, provider: Some(provider) }];
         let session = stores.session(self.question.now_ns);
-        let query = sql::plan(&session, &table, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
+        let query =
+            sql::plan_without_bundles(&session, &table, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
         let plan = session.state().optimize(&query.plan).ok()?;
         let mut node = &plan;
         let filter = loop {
