@@ -949,7 +949,7 @@ class MLPClassifier(Classifier):
         most 50; aliases: embedding_size, embedding_dim)
     epochs: how often every training row is met (default: 30; aliases: num_epochs, max_iter, max_epochs)
     batch_size: rows of a step; above 256 about so many (default: a 256th of the training rows, a power of two
-        from 32 to 4096; aliases: mini_batch_size)
+        from 32 to 4096; with many `replicas`, up to 256 for each; aliases: mini_batch_size)
     learning_rate: length of a step (default: 0.001; aliases: lr, learning_rate_init, step_size)
     optimizer: how parameters follow their gradients (default: adam; aliases: solver)
     momentum: sgd: share of the last step that is repeated (default: 0.9)
@@ -959,8 +959,10 @@ class MLPClassifier(Classifier):
     warmup: epochs in which the learning rate rises from 0 (default: 0; aliases: warmup_epochs)
     early_stopping: stop when the validation loss has not fallen for so many epochs; the best parameters stay
         (default: false)
-    local_steps: above 1 each shard of the table takes so many steps over its own rows, then parameters are
-        averaged: less is sent, and it learns a little less in an epoch (default: 1)
+    local_steps: 1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they
+        are combined, which needs fewer network round trips (default: 1)
+    replicas: with `local_steps` above 1: the number of model copies that train in parallel and share each
+        batch; at most one per shard (default: 16)
     class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
         aliases: class_weights)
     seed: of all that is drawn (default: the job's; aliases: random_seed)
@@ -1009,6 +1011,7 @@ class MLPClassifier(Classifier):
         warmup: float | None = None,
         early_stopping: Any = None,
         local_steps: int | None = None,
+        replicas: int | None = None,
         class_weight: Any = None,
         seed: int | None = None,
         features: list[dict[str, Any]] | None = None,
@@ -1029,6 +1032,7 @@ class MLPClassifier(Classifier):
         self.warmup = warmup
         self.early_stopping = early_stopping
         self.local_steps = local_steps
+        self.replicas = replicas
         self.class_weight = class_weight
         self.seed = seed
         self.features = features
@@ -1046,7 +1050,7 @@ class MLPRegressor(Regressor):
         most 50; aliases: embedding_size, embedding_dim)
     epochs: how often every training row is met (default: 30; aliases: num_epochs, max_iter, max_epochs)
     batch_size: rows of a step; above 256 about so many (default: a 256th of the training rows, a power of two
-        from 32 to 4096; aliases: mini_batch_size)
+        from 32 to 4096; with many `replicas`, up to 256 for each; aliases: mini_batch_size)
     learning_rate: length of a step (default: 0.001; aliases: lr, learning_rate_init, step_size)
     optimizer: how parameters follow their gradients (default: adam; aliases: solver)
     momentum: sgd: share of the last step that is repeated (default: 0.9)
@@ -1056,8 +1060,10 @@ class MLPRegressor(Regressor):
     warmup: epochs in which the learning rate rises from 0 (default: 0; aliases: warmup_epochs)
     early_stopping: stop when the validation loss has not fallen for so many epochs; the best parameters stay
         (default: false)
-    local_steps: above 1 each shard of the table takes so many steps over its own rows, then parameters are
-        averaged: less is sent, and it learns a little less in an epoch (default: 1)
+    local_steps: 1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they
+        are combined, which needs fewer network round trips (default: 1)
+    replicas: with `local_steps` above 1: the number of model copies that train in parallel and share each
+        batch; at most one per shard (default: 16)
     class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
         aliases: class_weights)
     seed: of all that is drawn (default: the job's; aliases: random_seed)
@@ -1106,6 +1112,7 @@ class MLPRegressor(Regressor):
         warmup: float | None = None,
         early_stopping: Any = None,
         local_steps: int | None = None,
+        replicas: int | None = None,
         class_weight: Any = None,
         seed: int | None = None,
         features: list[dict[str, Any]] | None = None,
@@ -1126,6 +1133,7 @@ class MLPRegressor(Regressor):
         self.warmup = warmup
         self.early_stopping = early_stopping
         self.local_steps = local_steps
+        self.replicas = replicas
         self.class_weight = class_weight
         self.seed = seed
         self.features = features

@@ -49,7 +49,8 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
     "searches compare penalties over many rows to seven digits, and stop trees that cannot win; some queries gave wrong rows before",
     "searches of penalties over many rows begin on a part of them",
     "text is normalized to NFC; `target_encode` and `woe` keep groups in one fold; folds of few groups are balanced; `power` \
-     keeps its precision far from zero; `history`, some queries and some imported models gave wrong results before",
+     keeps its precision far from zero; `history`, some queries and some imported models gave wrong results before; \
+     networks with `local_steps` train a fixed number of replicas with an outer optimizer",
 ];
 
 /// Version of the format of models; those of version 1 are read too.

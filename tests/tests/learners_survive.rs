@@ -8,12 +8,12 @@ use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
 
 const ROWS: usize = 6000;
 
-/// Names, targets and learners: networks batch after batch, and averaged after steps of each shard; clusters that move until they rest;
+/// Names, targets and learners: networks batch after batch, and by local SGD with replicas; clusters that move until they rest;
 /// classes.
 #[rustfmt::skip]
 const JOBS: &[(&str, &str, &str)] = &[
     ("batches", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 256, learning_rate: 0.02, dropout: 0.1, early_stopping: {rounds: 4}"),
-    ("averaged", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 12, batch_size: 16, learning_rate: 0.02, local_steps: 2, optimizer: adamw, schedule: cosine"),
+    ("averaged", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 96, learning_rate: 0.02, local_steps: 4, replicas: 6, optimizer: adamw, schedule: cosine"),
     ("clusters", "label", "algorithm: kmeans, k: 40, tolerance: 0"),
     ("classes", "tier", "algorithm: logistic_regression, task: multiclass, l1: 0.0001, tolerance: 1e-5"),
 ];

@@ -61,7 +61,7 @@ const PARAMS: &[Param] = &[
     row("dropout", Range::Number(Included(0.0), Excluded(1.0)), Unsaid::Is("0"), "share of the outputs of hidden layers that a step leaves out").same(&["dropout_rate"]),
     row("embedding", Range::Whole(1, 1_000), Unsaid::Depends("half its categories, at most 50"), "numbers that a category of a column of text or codes becomes").same(&["embedding_size", "embedding_dim"]),
     row("epochs", COUNT, Unsaid::Is("30"), "how often every training row is met").same(&["num_epochs", "max_iter", "max_epochs"]),
-    row("batch_size", Range::Whole(1, 1 << 20), Unsaid::Depends("a 256th of the training rows, a power of two from 32 to 4096"), "rows of a step; above 256 about so many").same(&["mini_batch_size"]),
+    row("batch_size", Range::Whole(1, 1 << 20), Unsaid::Depends("a 256th of the training rows, a power of two from 32 to 4096; with many `replicas`, up to 256 for each"), "rows of a step; above 256 about so many").same(&["mini_batch_size"]),
     row("learning_rate", ABOVE_0, Unsaid::Is("0.001"), "length of a step").same(&["lr", "learning_rate_init", "step_size"]),
     row("optimizer", Range::Word(&["adam", "adamw", "sgd"]), Unsaid::Is("adam"), "how parameters follow their gradients").same(&["solver"]),
     row("momentum", Range::Number(Included(0.0), Excluded(1.0)), Unsaid::Is("0.9"), "sgd: share of the last step that is repeated"),
@@ -69,7 +69,8 @@ const PARAMS: &[Param] = &[
     row("schedule", Range::Word(&["constant", "linear", "cosine"]), Unsaid::Is("constant"), "how the learning rate falls to 0 until the last epoch").same(&["lr_schedule"]),
     row("warmup", FROM_0, Unsaid::Is("0"), "epochs in which the learning rate rises from 0").same(&["warmup_epochs"]),
     row("early_stopping", STOPPING, Unsaid::Is("false"), "stop when the validation loss has not fallen for so many epochs; the best parameters stay"),
-    row("local_steps", COUNT, Unsaid::Is("1"), "above 1 each shard of the table takes so many steps over its own rows, then parameters are averaged: less is sent, and it learns a little less in an epoch"),
+    row("local_steps", COUNT, Unsaid::Is("1"), "1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they are combined, which needs fewer network round trips"),
+    row("replicas", Range::Whole(1, 4_096), Unsaid::Is("16"), "with `local_steps` above 1: the number of model copies that train in parallel and share each batch; at most one per shard"),
     CLASS_WEIGHT,
     SEED,
 ];
@@ -151,6 +152,8 @@ fn from_params(values: &BTreeMap<String, Value>, schema: &Schema, level: Level) 
         optimizer,
         batch: params.whole_if("batch_size")?,
         local_steps: params.whole("local_steps")?,
+        replicas: params.whole("replicas")?,
+        replicas_are_explicit: params.get("replicas").is_some(),
         early_stopping: early_stopping(&params)?,
         class_weight,
         seed: seed(&params)?,
@@ -187,6 +190,7 @@ mod tests {
         check(json!({}), "say regression, binary or multiclass");
         check(json!({"task": "binary", "hidden": [0]}), "whole numbers from 1 to 16384");
         check(json!({"task": "binary", "dropout": 1}), "dropout");
+        check(json!({"task": "binary", "local_steps": 20, "replicas": 0}), "from 1 to 4096");
         check(json!({"task": "regression", "class_weight": "balanced"}), "only classes have weights");
         check(json!({"task": "binary", "hidden": [16000, 16000]}), "at most 4000000 are possible");
     }

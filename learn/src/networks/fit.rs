@@ -1,19 +1,27 @@
-//! A network learns in steps over shards. Either each step is one batch, whose blocks lie in any shards and whose gradients are summed; or
-//! every shard takes steps over rows of its own, and what they come to is averaged, weighted by rows. A shard that holds all rows
-//! learns for an epoch at a time, with the bits of the first way.
+//! The training of a network, in one of three modes.
+//!
+//! * Synchronous: each step sums the gradients of one batch, whose blocks may lie in any shards.
+//! * Local SGD (`local_steps` above 1): in each step, a fixed number of replicas train independently on one shard each
+//!   (`replicas.rs`), and an outer optimizer combines them (`outer.rs`).
+//! * A single shard with all training rows runs a whole epoch per step, with the same result as synchronous training.
+
+use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 
 use super::inputs::Scales;
 use super::layers::Dropout;
 use super::loss::{Aim, loss};
+use super::messages::{Message, Partial, ReplicaRound, Request, add};
 use super::model::NetworkModel;
 use super::optimizer::{Learner, Optimizer};
-use super::order::Order;
+use super::order::{EpochBatches, Order};
+use super::outer::{OuterOptimizer, ReplicaSum};
 use super::pass::{BLOCK, Network, Trace};
+use super::replicas::{ReplicaSchedule, ReplicaSlice};
 use super::rows::{Local, Rows};
 use super::shape::{Activation, Shape, dimensions};
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress, Report};
+use crate::algorithm::{Algorithm, LearnError, Progress, Report, merge_into};
 use crate::algorithms::scaling::{Choices, ClassWeight, Scaling, check, numeric_slots};
 use crate::algorithms::softmax;
 use crate::kernels::{self, Design, Level, Survey};
@@ -41,8 +49,12 @@ pub struct Mlp {
     pub optimizer: Optimizer,
     /// Rows of a batch.
     pub batch: Option<u32>,
-    /// Steps that shards take before they are averaged; 1: there is one batch at a time for all.
+    /// The largest number of steps that a replica takes in a round; 1 means synchronous training.
     pub local_steps: u32,
+    /// The number of replicas of local SGD.
+    pub replicas: u32,
+    /// Whether the job sets `replicas`, in which case it gets a warning if the value cannot be used.
+    pub replicas_are_explicit: bool,
     /// It ends when the validation loss has not fallen for so many epochs.
     pub early_stopping: Option<u32>,
     /// Weights of the classes.
@@ -98,6 +110,17 @@ struct Begun {
     validates: bool,
     best: Option<Best>,
     warnings: Vec<String>,
+    /// Absent unless the mode is local SGD.
+    local_sgd: Option<(ReplicaSchedule, OuterOptimizer)>,
+    /// The batches of the current epoch in synchronous training. They are created again after a checkpoint is loaded.
+    #[serde(skip)]
+    batches: OnceLock<EpochBatches>,
+}
+
+impl Begun {
+    fn batches(&self) -> &EpochBatches {
+        self.batches.get_or_init(|| self.plan.order.batches(self.epoch))
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -107,68 +130,12 @@ struct Best {
     weights: Vec<f32>,
 }
 
-/// What a step asks.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Message {
-    /// A first look.
-    Survey,
-    /// The gradient of a batch: epoch, blocks by shard and number, parameters.
-    Batch(u32, Vec<(u32, u32)>, Vec<f32>),
-    /// Steps of each shard by itself: epoch, the first, how many.
-    Steps(u32, u32, u32, Learner),
-    /// The loss of a segment.
-    Measure(Segment, Vec<f32>),
-}
-
-/// What a shard answers.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum Partial {
-    /// What it holds; weights of the classes and rows of none; training rows by shard.
-    Survey(Box<Survey>, Vec<f64>, u64, Vec<(u32, u32)>),
-    /// Σ weight · loss and Σ weight, and the sums of gradients.
-    Batch([f64; 2], Vec<f32>),
-    /// The same, and the mean of so many rows' learners.
-    Steps([f64; 2], u64, Learner),
-    /// The same alone.
-    Measure([f64; 2]),
-    /// The shard cannot be read as the schema says.
-    Fault(String),
-}
-
-fn add(a: &mut [f64; 2], b: [f64; 2]) {
-    a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
-}
-
-impl Merge for Partial {
-    fn merge(&mut self, right: Self) {
-        match (&mut *self, right) {
-            (Partial::Fault(_), _) => {}
-            (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
-            (Partial::Survey(a, weights, odd, shards), Partial::Survey(b, w, o, s)) => {
-                a.merge(*b);
-                weights.iter_mut().zip(w).for_each(|(a, b)| *a += b);
-                *odd += o;
-                shards.extend(s);
-            }
-            (Partial::Batch(a, sums), Partial::Batch(b, s)) => {
-                add(a, b);
-                sums.iter_mut().zip(s).for_each(|(a, b)| *a += b);
-            }
-            (Partial::Steps(a, rows, learner), Partial::Steps(b, r, mut other)) => {
-                add(a, b);
-                *rows += r;
-                let share = (r as f64 / *rows as f64) as f32;
-                learner.numbers().zip(other.numbers()).for_each(|(a, b)| *a += (*b - *a) * share);
-                learner.steps = learner.steps.max(other.steps);
-            }
-            (Partial::Measure(a), Partial::Measure(b)) => add(a, b),
-            _ => *self = Partial::Fault("partials of two different steps met".into()),
-        }
-    }
-}
-
 fn other_schema() -> LearnError {
     LearnError::Data("a step is of another schema than the shard".into())
+}
+
+fn other_step() -> LearnError {
+    LearnError::Data("a step was answered by another one's partial".into())
 }
 
 impl Mlp {
@@ -257,11 +224,19 @@ impl Mlp {
         if numbers.copied().any(|x| !x.is_finite()) {
             return Err(LearnError::Data("features, targets or weights overflow when they are summed: scale them down".into()));
         }
+        let learner = Learner::new(self.shape().drawn(self.seed), self.optimizer.method);
+        let local_sgd = (self.local_steps > 1 && shards.len() > 1).then(|| {
+            let schedule = ReplicaSchedule::new(self.replicas, self.local_steps, self.batch, &shards);
+            let (method, parameters) = (self.optimizer.method, learner.weights.len());
+            let outer = OuterOptimizer::new(method, schedule.replicas, schedule.mean_steps(), parameters);
+            (schedule, outer)
+        });
+        warnings.extend(self.unused_replicas_warning(shards.len()));
         let plan = Plan { scales, target, factors, order: Order::new(self.seed, self.batch, shards) };
         Ok(Begun {
             plan,
             phase: Phase::Learn,
-            learner: Learner::new(self.shape().drawn(self.seed), self.optimizer.method),
+            learner,
             epoch: 0,
             step: 0,
             met: [0.0; 2],
@@ -269,42 +244,64 @@ impl Mlp {
             validates: true,
             best: None,
             warnings,
+            local_sgd,
+            batches: OnceLock::new(),
         })
     }
 
-    /// Whether shards take steps by themselves, and how many at a time.
-    fn together(&self, plan: &Plan) -> Option<u32> {
-        match self.local_steps {
-            1 if plan.order.is_alone() => Some(u32::MAX),
-            1 => None,
-            steps => Some(steps),
+    fn unused_replicas_warning(&self, shards: usize) -> Option<String> {
+        let replicas = self.replicas;
+        if !self.replicas_are_explicit {
+            None
+        } else if self.local_steps == 1 {
+            Some(format!("`replicas: {replicas}` has no effect in synchronous training: set `local_steps` above 1"))
+        } else {
+            (shards < replicas as usize).then(|| {
+                format!(
+                    "`replicas: {replicas}` was reduced to {shards}, the number of shards with training rows: \
+                     set `shard_rows` lower to use more"
+                )
+            })
         }
     }
 
-    /// Losses and gradients of some blocks of a shard.
-    fn blocks(
+    /// Returns the loss and the summed gradients of some blocks of a shard's training rows.
+    fn gradients<'a>(
         &self,
-        network: &Network,
-        plan: &Plan,
+        shape: &Shape,
+        weights: &[f32],
         (epoch, shard): (u32, u32),
-        blocks: &[(u32, u32)],
-        local: &Local,
-        sums: &mut [f32],
-    ) -> [f64; 2] {
-        let Some(rows) = local.rows(Segment::Train) else { return [f64::NAN; 2] };
+        rows: &Rows,
+        blocks: impl Iterator<Item = &'a [u32]>,
+    ) -> ([f64; 2], Vec<f32>) {
+        let network = Network::new(self.level, shape, weights, true);
         let dropout = Dropout { share: self.dropout, seed: self.seed, epoch, shard };
         let (mut trace, mut gradients, mut out) = (Trace::default(), Vec::new(), [0.0; 2]);
-        for (_, block) in blocks.iter().filter(|(of, _)| *of == shard) {
-            let places = local.block(plan.order.block, *block);
+        let mut sums = vec![0.0; shape.parameters];
+        for places in blocks {
             let inputs = rows.inputs.pick(places);
             let aims: Vec<Aim> = places.iter().map(|place| rows.aims[*place as usize]).collect();
             let dropout = (self.dropout > 0.0).then_some((&dropout, places));
             network.forward(&inputs, dropout, &mut trace);
             let (loss, weight) = loss(self.task, trace.outputs(), &aims, &mut gradients);
             add(&mut out, [loss, weight]);
-            network.backward(&inputs, dropout, &trace, std::mem::take(&mut gradients), sums);
+            network.backward(&inputs, dropout, &trace, std::mem::take(&mut gradients), &mut sums);
         }
-        out
+        (out, sums)
+    }
+
+    /// Trains one replica on its slice of a round.
+    fn train_replica(&self, shape: &Shape, round: &ReplicaRound, slice: &ReplicaSlice, rows: &Rows, local: &Local) -> Partial {
+        let optimizer = round.scaling.apply(self.optimizer);
+        let (mut learner, mut met) = (round.start.clone(), [0.0; 2]);
+        for step in 0..slice.steps {
+            let blocks = local.places(slice.batch(step)).chunks(BLOCK);
+            let (loss, sums) = self.gradients(shape, &learner.weights, (round.epoch, slice.shard), rows, blocks);
+            let rounds_done = f64::from(round.round) + (f64::from(step) + 0.5) / f64::from(slice.steps);
+            optimizer.step(shape, &mut learner, &sums, loss[1], f64::from(round.epoch) + rounds_done / f64::from(round.rounds));
+            add(&mut met, loss);
+        }
+        Partial::Round(met, ReplicaSum::new(&round.start, learner))
     }
 
     fn measure(&self, weights: &[f32], rows: &Rows) -> [f64; 2] {
@@ -320,39 +317,44 @@ impl Mlp {
         out
     }
 
-    fn answer(&self, message: &Message, plan: &Plan, shard: &EncodedShard, local: &Local) -> Result<Option<Partial>, LearnError> {
+    fn answer(&self, request: &Request, plan: &Plan, shard: &EncodedShard, local: &Local) -> Result<Option<Partial>, LearnError> {
         let index = shard.index;
         let shape = self.shape();
         let fits = |weights: &[f32]| if weights.len() == shape.parameters { Ok(()) } else { Err(other_schema()) };
-        match message {
-            Message::Survey => self.survey(shard).map(Some),
-            Message::Batch(epoch, blocks, weights) => {
-                if !blocks.iter().any(|(of, _)| *of == index) {
-                    return Ok(None);
-                }
+        let training_rows = || local.rows(Segment::Train).ok_or_else(other_schema);
+        let batch_gradients = |epoch: u32, batch: &[(u32, u32)], weights: &[f32]| {
+            let blocks = batch.iter().filter(|(of, _)| *of == index).map(|(_, block)| local.block(plan.order.block, *block));
+            training_rows().map(|rows| self.gradients(&shape, weights, (epoch, index), rows, blocks))
+        };
+        match request {
+            Request::Survey => self.survey(shard).map(Some),
+            Request::Batch(epoch, batch, weights) => {
                 fits(weights)?;
-                let network = Network::new(self.level, &shape, weights, true);
-                let mut sums = vec![0.0; shape.parameters];
-                let met = self.blocks(&network, plan, (*epoch, index), blocks, local, &mut sums);
-                Ok(Some(Partial::Batch(met, sums)))
+                let (loss, sums) = batch_gradients(*epoch, batch, weights)?;
+                Ok(Some(Partial::Batch(loss, sums)))
             }
-            Message::Steps(epoch, from, count, learner) => {
+            Request::Epoch(epoch, learner) => {
                 fits(&learner.weights)?;
                 let (mut learner, mut met) = (learner.clone(), [0.0; 2]);
-                let own = plan.order.own(index, *epoch, *from..from.saturating_add(*count));
-                let all = f64::from(plan.order.most_batches());
-                let mut rows = 0;
-                for (step, blocks) in (*from..).zip(&own) {
-                    let network = Network::new(self.level, &shape, &learner.weights, true);
-                    let mut sums = vec![0.0; shape.parameters];
-                    let own = self.blocks(&network, plan, (*epoch, index), blocks, local, &mut sums);
-                    rows += blocks.iter().map(|(_, block)| local.block(plan.order.block, *block).len() as u64).sum::<u64>();
-                    self.optimizer.step(&shape, &mut learner, &sums, own[1], f64::from(*epoch) + (f64::from(step) + 0.5) / all);
-                    add(&mut met, own);
+                let batches = plan.order.batches(*epoch);
+                for step in 0..batches.count() {
+                    let (loss, sums) = batch_gradients(*epoch, batches.batch(step), &learner.weights)?;
+                    let epochs_done = f64::from(*epoch) + (f64::from(step) + 0.5) / f64::from(batches.count());
+                    self.optimizer.step(&shape, &mut learner, &sums, loss[1], epochs_done);
+                    add(&mut met, loss);
                 }
-                Ok((rows > 0).then_some(Partial::Steps(met, rows, learner)))
+                Ok(Some(Partial::Epoch(met, learner)))
             }
-            Message::Measure(segment, weights) => {
+            Request::Round(round) => {
+                fits(&round.start.weights)?;
+                // A shard that is larger than a replica's share of the data can serve several replicas in one round.
+                let mut total = None;
+                for slice in round.slices.iter().filter(|slice| slice.shard == index) {
+                    merge_into(&mut total, self.train_replica(&shape, round, slice, training_rows()?, local));
+                }
+                Ok(total)
+            }
+            Request::Measure(segment, weights) => {
                 fits(weights)?;
                 let rows = local.rows(*segment).ok_or_else(other_schema)?;
                 Ok(Some(Partial::Measure(self.measure(weights, rows))))
@@ -364,17 +366,22 @@ impl Mlp {
         match (begun.phase, total) {
             (Phase::Learn, Some(Partial::Batch(met, sums))) => {
                 add(&mut begun.met, met);
-                let batches = begun.plan.order.batches();
+                let batches = begun.batches().count();
                 let epoch = f64::from(begun.epoch) + (f64::from(begun.step) + 0.5) / f64::from(batches);
                 self.optimizer.step(&self.shape(), &mut begun.learner, &sums, met[1], epoch);
                 begun.step += 1;
                 if begun.step < batches { Ok(Progress::Continue) } else { self.end_epoch(begun) }
             }
-            (Phase::Learn, Some(Partial::Steps(met, _, learner))) => {
+            (Phase::Learn, Some(Partial::Epoch(met, learner))) => {
+                (begun.met, begun.learner) = (met, learner);
+                self.end_epoch(begun)
+            }
+            (Phase::Learn, Some(Partial::Round(met, sum))) => {
+                let (schedule, outer) = begun.local_sgd.as_mut().ok_or_else(other_step)?;
                 add(&mut begun.met, met);
-                begun.learner = learner;
-                begun.step = begun.step.saturating_add(self.together(&begun.plan).unwrap_or(1));
-                if begun.step < begun.plan.order.most_batches() { Ok(Progress::Continue) } else { self.end_epoch(begun) }
+                outer.step(&mut begun.learner, &sum);
+                begun.step += 1;
+                if begun.step < schedule.rounds() { Ok(Progress::Continue) } else { self.end_epoch(begun) }
             }
             (Phase::Validate, Some(Partial::Measure([loss, weight]))) if weight > 0.0 => {
                 begun.losses[1] = self.of_target(begun, loss / weight);
@@ -388,7 +395,7 @@ impl Mlp {
                 begun.losses[0] = self.of_target(begun, loss / weight);
                 Ok(Progress::Done)
             }
-            _ => Err(LearnError::Data("a step was answered by another one's partial".into())),
+            _ => Err(other_step()),
         }
     }
 
@@ -400,6 +407,7 @@ impl Mlp {
     fn end_epoch(&self, begun: &mut Begun) -> Result<Progress, LearnError> {
         begun.losses[0] = self.of_target(begun, begun.met[0] / begun.met[1]);
         (begun.met, begun.step, begun.epoch) = ([0.0; 2], 0, begun.epoch + 1);
+        begun.batches = OnceLock::new();
         if !begun.losses[0].is_finite() || begun.learner.weights.iter().any(|weight| !weight.is_finite()) {
             let message = format!("the loss is no number after {} epochs: set `learning_rate` lower", begun.epoch);
             return Err(LearnError::Data(message));
@@ -445,14 +453,26 @@ impl Algorithm for Mlp {
     }
 
     fn message(&self, state: &State) -> Message {
-        let Some(begun) = &state.begun else { return Message::Survey };
+        let Some(begun) = &state.begun else { return Message::new(Request::Survey) };
         let weights = || begun.learner.weights.clone();
-        match (begun.phase, self.together(&begun.plan)) {
-            (Phase::Learn, Some(steps)) => Message::Steps(begun.epoch, begun.step, steps, begun.learner.clone()),
-            (Phase::Learn, None) => Message::Batch(begun.epoch, begun.plan.order.batch(begun.epoch, begun.step), weights()),
-            (Phase::Validate, _) => Message::Measure(Segment::Validation, weights()),
-            (Phase::Measure, _) => Message::Measure(Segment::Train, weights()),
-        }
+        Message::new(match (begun.phase, &begun.local_sgd) {
+            (Phase::Learn, Some((schedule, outer))) => Request::Round(ReplicaRound {
+                epoch: begun.epoch,
+                round: begun.step,
+                rounds: schedule.rounds(),
+                slices: schedule.round(begun.step),
+                scaling: outer.inner_scaling(self.optimizer.method),
+                start: begun.learner.clone(),
+            }),
+            (Phase::Learn, None) if begun.plan.order.is_alone() => Request::Epoch(begun.epoch, begun.learner.clone()),
+            (Phase::Learn, None) => Request::Batch(begun.epoch, begun.batches().batch(begun.step).to_vec(), weights()),
+            (Phase::Validate, _) => Request::Measure(Segment::Validation, weights()),
+            (Phase::Measure, _) => Request::Measure(Segment::Train, weights()),
+        })
+    }
+
+    fn active_shards(&self, message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
+        Message::decode_active_shards(message)
     }
 
     fn chapter(&self, state: &State, index: usize) -> Option<Plan> {
@@ -464,13 +484,13 @@ impl Algorithm for Mlp {
             *local = Local::default();
             return;
         };
-        let (segment, epoch) = match message {
-            Message::Survey => return,
-            Message::Batch(_, blocks, _) if !blocks.iter().any(|(of, _)| *of == shard.index) => return,
-            Message::Batch(epoch, ..) | Message::Steps(epoch, ..) => (Segment::Train, Some(*epoch)),
-            Message::Measure(segment, _) => (*segment, None),
+        let (segment, epoch) = match &message.request {
+            Request::Survey => return,
+            Request::Batch(epoch, ..) | Request::Epoch(epoch, _) => (Segment::Train, Some(*epoch)),
+            Request::Round(round) => (Segment::Train, Some(round.epoch)),
+            Request::Measure(segment, _) => (*segment, None),
         };
-        if shard.range(segment).is_empty() {
+        if !message.is_active(shard.index) || shard.range(segment).is_empty() {
             return;
         }
         if local.rows(segment).is_none() {
@@ -482,10 +502,10 @@ impl Algorithm for Mlp {
     }
 
     fn reads_columns(&self, message: &Message, local: &Local) -> bool {
-        match message {
-            Message::Survey => true,
-            Message::Batch(..) | Message::Steps(..) => local.rows(Segment::Train).is_none(),
-            Message::Measure(segment, _) => local.rows(*segment).is_none(),
+        match &message.request {
+            Request::Survey => true,
+            Request::Batch(..) | Request::Epoch(..) | Request::Round(_) => local.rows(Segment::Train).is_none(),
+            Request::Measure(segment, _) => local.rows(*segment).is_none(),
         }
     }
 
@@ -494,12 +514,12 @@ impl Algorithm for Mlp {
     }
 
     fn partial(&self, message: &Message, chapters: &[Plan], shard: &EncodedShard, local: &Local) -> Option<Partial> {
-        let segment = if let Message::Measure(segment, _) = message { *segment } else { Segment::Train };
-        if shard.range(segment).is_empty() {
+        let segment = if let Request::Measure(segment, _) = &message.request { *segment } else { Segment::Train };
+        if !message.is_active(shard.index) || shard.range(segment).is_empty() {
             return None;
         }
         let none = Plan::default();
-        let answer = self.answer(message, chapters.first().unwrap_or(&none), shard, local);
+        let answer = self.answer(&message.request, chapters.first().unwrap_or(&none), shard, local);
         answer.unwrap_or_else(|e| Some(Partial::Fault(e.to_string())))
     }
 

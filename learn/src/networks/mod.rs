@@ -5,10 +5,13 @@ pub mod fit;
 pub mod inputs;
 mod layers;
 mod loss;
+mod messages;
 pub mod model;
 pub mod optimizer;
 pub mod order;
+mod outer;
 mod pass;
+mod replicas;
 mod rows;
 pub mod shape;
 

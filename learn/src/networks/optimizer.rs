@@ -62,7 +62,7 @@ pub struct Learner {
 }
 
 /// Decay of the running means of Adam, and what keeps it from dividing by 0.
-const MEANS: [f64; 2] = [0.9, 0.999];
+pub(super) const MEANS: [f64; 2] = [0.9, 0.999];
 const EPSILON: f32 = 1e-8;
 
 impl Learner {

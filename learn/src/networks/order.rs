@@ -1,26 +1,34 @@
-//! The order in which a fit meets rows: those of a shard in blocks, drawn anew for each epoch, and the blocks of all shards in batches.
+//! The shuffling of training rows. Each epoch permutes the rows of every shard and cuts them into blocks. Synchronous
+//! training also permutes the blocks of all shards and groups them into batches.
 
 use serde::{Deserialize, Serialize};
 
 use super::pass::BLOCK;
 use crate::philox::Stream;
 
-/// Rows of a batch where nobody says how many: so many batches are in an epoch, within limits.
+/// The default batch size gives about this many batches per epoch, within the limits below.
 const BATCHES: u64 = 256;
 const USUAL: [u64; 2] = [32, 4096];
 
-/// Numbers below `count`, each once, in an order of their own.
-pub fn shuffled(stream: Stream, count: usize) -> Vec<u32> {
-    let mut out: Vec<u32> = (0..count as u32).collect();
-    for last in (1..count).rev() {
-        // Fisher and Yates, from the top; the product's upper half is below last + 1.
-        let drawn = (u128::from(stream.bits(last as u128)) * (last as u128 + 1)) >> 64;
-        out.swap(last, drawn as usize);
-    }
-    out
+/// Returns the default batch size for `shards`, given as index and number of training rows. `limit` raises the upper limit.
+pub fn default_batch_size(shards: &[(u32, u32)], limit: u64) -> u64 {
+    let rows: u64 = shards.iter().map(|(_, rows)| u64::from(*rows)).sum();
+    (rows / BATCHES).max(1).next_power_of_two().clamp(USUAL[0], USUAL[1].max(limit))
 }
 
-/// How rows come together.
+/// Applies a Fisher-Yates shuffle.
+fn shuffled<T>(stream: Stream, mut items: Vec<T>) -> Vec<T> {
+    #[cfg(test)]
+    tests::SHUFFLED_ITEMS.set(tests::SHUFFLED_ITEMS.get() + items.len());
+    for last in (1..items.len()).rev() {
+        // The upper half of the product is below last + 1.
+        let drawn = (u128::from(stream.bits(last as u128)) * (last as u128 + 1)) >> 64;
+        items.swap(last, drawn as usize);
+    }
+    items
+}
+
+/// The division of the training rows into blocks and batches.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Order {
     seed: u64,
@@ -32,12 +40,29 @@ pub struct Order {
     blocks: usize,
 }
 
+/// The batches of one epoch. Creating them takes time in proportion to the data, so it must happen once per epoch.
+#[derive(Debug, Clone)]
+pub struct EpochBatches {
+    blocks: Vec<(u32, u32)>,
+    blocks_per_batch: usize,
+}
+
+impl EpochBatches {
+    /// Returns the number of batches.
+    pub fn count(&self) -> u32 {
+        self.blocks.len().div_ceil(self.blocks_per_batch) as u32
+    }
+
+    /// Returns the blocks of a batch, each as its shard and its number in that shard.
+    pub fn batch(&self, number: u32) -> &[(u32, u32)] {
+        self.blocks.chunks(self.blocks_per_batch).nth(number as usize).unwrap_or_default()
+    }
+}
+
 impl Order {
-    /// Batches of about `batch` rows; where that is not said, of some that suit the number of rows.
+    /// Creates batches of about `batch` rows, or of the default size.
     pub fn new(seed: u64, batch: Option<u32>, shards: Vec<(u32, u32)>) -> Self {
-        let rows: u64 = shards.iter().map(|(_, rows)| u64::from(*rows)).sum();
-        let usual = (rows / BATCHES).max(1).next_power_of_two().clamp(USUAL[0], USUAL[1]);
-        let batch = batch.map_or(usual as usize, |batch| batch as usize);
+        let batch = batch.map_or_else(|| default_batch_size(&shards, 0), u64::from) as usize;
         let blocks = batch.div_ceil(BLOCK);
         Self { seed, shards, block: batch / blocks, blocks }
     }
@@ -47,58 +72,42 @@ impl Order {
         self.shards.len() == 1
     }
 
-    /// Batches of an epoch over all shards.
-    pub fn batches(&self) -> u32 {
-        self.count(self.shards.iter())
+    /// Shuffles the blocks of all shards for an epoch.
+    pub fn batches(&self, epoch: u32) -> EpochBatches {
+        let blocks = |&(shard, rows): &(u32, u32)| (0..rows.div_ceil(self.block as u32)).map(move |block| (shard, block));
+        let stream = Stream::new(self.seed, "block order", u64::from(epoch), 0);
+        EpochBatches { blocks: shuffled(stream, self.shards.iter().flat_map(blocks).collect()), blocks_per_batch: self.blocks }
     }
 
-    /// Batches of an epoch over the own rows of the shard that has most.
-    pub fn most_batches(&self) -> u32 {
-        self.shards.iter().map(|shard| self.count([shard].into_iter())).max().unwrap_or(0)
-    }
-
-    fn count<'a>(&self, shards: impl Iterator<Item = &'a (u32, u32)>) -> u32 {
-        shards.map(|(_, rows)| (*rows as usize).div_ceil(self.block)).sum::<usize>().div_ceil(self.blocks) as u32
-    }
-
-    /// The blocks of a batch over all shards: shard, and number there.
-    pub fn batch(&self, epoch: u32, batch: u32) -> Vec<(u32, u32)> {
-        self.of(&self.shards, epoch, batch..batch + 1).pop().unwrap_or_default()
-    }
-
-    /// The blocks of some batches over the rows of one shard.
-    pub fn own(&self, shard: u32, epoch: u32, batches: std::ops::Range<u32>) -> Vec<Vec<(u32, u32)>> {
-        let own: Vec<_> = self.shards.iter().filter(|(index, _)| *index == shard).copied().collect();
-        self.of(&own, epoch, batches)
-    }
-
-    fn of(&self, shards: &[(u32, u32)], epoch: u32, batches: std::ops::Range<u32>) -> Vec<Vec<(u32, u32)>> {
-        let blocks = |(shard, rows): &(u32, u32)| {
-            let (shard, count) = (*shard, (*rows as usize).div_ceil(self.block) as u32);
-            (0..count).map(move |block| (shard, block))
-        };
-        let all: Vec<(u32, u32)> = shards.iter().flat_map(blocks).collect();
-        let order = shuffled(Stream::new(self.seed, "block order", u64::from(epoch), 0), all.len());
-        let batches = order.chunks(self.blocks).skip(batches.start as usize).take(batches.len());
-        batches.map(|batch| batch.iter().map(|block| all[*block as usize]).collect()).collect()
-    }
-
-    /// The training rows of a shard as an epoch meets them: block after block.
+    /// Returns the permutation of a shard's training rows for an epoch.
     pub fn rows(&self, epoch: u32, shard: u32, rows: usize) -> Vec<u32> {
-        shuffled(Stream::new(self.seed, "row order", u64::from(epoch), u64::from(shard)), rows)
+        shuffled(Stream::new(self.seed, "row order", u64::from(epoch), u64::from(shard)), (0..rows as u32).collect())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::cell::Cell;
+
+    use serde_json::json;
+
     use super::*;
+    use crate::program::{ProgramSpec, run};
+    use crate::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+
+    thread_local! {
+        /// The number of rows and blocks that this thread has shuffled.
+        pub(super) static SHUFFLED_ITEMS: Cell<usize> = const { Cell::new(0) };
+    }
 
     #[test]
     fn an_epoch_meets_every_row_once() {
         let order = Order::new(4, Some(600), vec![(2, 1_000), (5, 3), (9, 700)]);
-        assert_eq!((order.block, order.blocks, order.batches(), order.most_batches()), (200, 3, 4, 2));
-        let mut all: Vec<_> = (0..4).flat_map(|batch| order.batch(1, batch)).collect();
-        assert_ne!(all, (0..4).flat_map(|batch| order.batch(2, batch)).collect::<Vec<_>>());
+        let batches = order.batches(1);
+        assert_eq!((order.block, order.blocks, batches.count()), (200, 3, 4));
+        let mut all: Vec<_> = (0..4).flat_map(|number| batches.batch(number)).copied().collect();
+        assert_ne!(all, order.batches(2).blocks);
         all.sort_unstable();
         let blocks = [(2, 5), (5, 1), (9, 4)].into_iter().flat_map(|(shard, count)| (0..count).map(move |block| (shard, block)));
         assert_eq!(all, blocks.collect::<Vec<_>>());
@@ -109,9 +118,34 @@ mod tests {
     }
 
     #[test]
-    fn one_shard_alone_has_the_batches_of_all() {
+    fn the_default_batch_size_follows_the_number_of_rows() {
         let order = Order::new(4, None, vec![(7, 100_000)]);
-        assert_eq!((order.block, order.batches()), (256, 196));
-        assert_eq!(order.own(7, 3, 2..5), (2..5).map(|batch| order.batch(3, batch)).collect::<Vec<_>>());
+        assert_eq!((order.block, order.batches(3).count()), (256, 196));
+    }
+
+    #[test]
+    fn training_shuffles_each_row_and_block_once_per_epoch() {
+        const ROWS: usize = 32;
+        const BATCH: usize = 8;
+        const EPOCHS: usize = 2;
+        let shard = |index: usize| EncodedShard {
+            index: index as u32,
+            rows: ROWS,
+            bounds: [0, ROWS, ROWS, ROWS],
+            columns: vec![Column::F32((0..ROWS).map(|row| row as f32).collect())],
+            target: Some((0..ROWS).map(|row| (row % 3) as f64).collect()),
+            ..EncodedShard::default()
+        };
+        let feature = Feature { name: "x".into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+        let schema = Schema { features: vec![feature], classes: Vec::new() };
+        for (shards, local_steps) in [(1, 1), (4, 1), (40, 1), (4, 2), (40, 2)] {
+            let params = json!({"task": "regression", "hidden": [2], "epochs": EPOCHS, "batch_size": BATCH,
+                "local_steps": local_steps, "replicas": 2});
+            let program = ProgramSpec { name: "mlp".into(), params, schema: schema.clone() }.build().unwrap();
+            SHUFFLED_ITEMS.set(0);
+            run(program.as_ref(), &(0..shards).map(shard).collect::<Vec<_>>()).unwrap();
+            let blocks = if local_steps == 1 { ROWS / BATCH } else { 0 };
+            assert_eq!(SHUFFLED_ITEMS.get(), EPOCHS * shards * (ROWS + blocks), "{shards} shards, {local_steps} local steps");
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Rows of a shard as a worker keeps them between the steps of a fit.
 
+use std::ops::Range;
+
 use super::fit::Plan;
 use super::inputs::Inputs;
 use super::loss::Aim;
@@ -80,6 +82,11 @@ impl Local {
     /// The places of the rows of a block.
     pub fn block(&self, size: usize, number: u32) -> &[u32] {
         self.order.chunks(size).nth(number as usize).unwrap_or_default()
+    }
+
+    /// Returns the places of the rows at some positions of the epoch's order.
+    pub fn places(&self, positions: Range<usize>) -> &[u32] {
+        self.order.get(positions).unwrap_or_default()
     }
 
     /// Bytes on the heap.

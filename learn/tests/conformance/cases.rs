@@ -39,6 +39,8 @@ fn variants(entry: &Entry) -> Vec<Value> {
             json!({"task": "binary", "hidden": [9, 5], "epochs": 2, "batch_size": 700, "class_weight": "balanced", "dropout": 0.2}),
             json!({"task": "multiclass", "epochs": 2, "hidden": 7, "local_steps": 2, "optimizer": "sgd", "activation": "gelu",
                 "schedule": "cosine", "seed": 3, "class_weight": {"maybe": 2.5}}),
+            json!({"task": "binary", "epochs": 2, "hidden": 5, "local_steps": 2, "replicas": 7, "batch_size": 210, "dropout": 0.1,
+                "optimizer": "adamw", "weight_decay": 0.01}),
             json!({"task": "regression", "hidden": [6], "epochs": 5, "activation": "tanh", "optimizer": "adamw", "warmup": 1,
                 "batch_size": 500, "weight_decay": 0.01, "embedding": 2, "early_stopping": {"rounds": 1}, "learning_rate": 0.1}),
         ],

@@ -1,0 +1,139 @@
+//! The messages and partials that the coordinator and the workers exchange while they train a network.
+
+use serde::{Deserialize, Serialize};
+
+use super::optimizer::Learner;
+use super::outer::{InnerScaling, ReplicaSum};
+use super::replicas::ReplicaSlice;
+use crate::algorithm::{LearnError, Merge};
+use crate::kernels::Survey;
+use crate::program::decode;
+use crate::shard::Segment;
+
+/// The broadcast of one step.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Message {
+    /// The shards that take part, in ascending order; `None` means all of them. This field must stay first, so that it can
+    /// be decoded without the parameters.
+    active_shards: Option<Vec<u32>>,
+    /// The work that these shards do.
+    pub request: Request,
+}
+
+impl Message {
+    /// Creates the message for a request.
+    pub fn new(request: Request) -> Self {
+        let mut active_shards: Option<Vec<u32>> = match &request {
+            Request::Batch(_, blocks, _) => Some(blocks.iter().map(|(shard, _)| *shard).collect()),
+            Request::Round(round) => Some(round.slices.iter().map(|slice| slice.shard).collect()),
+            Request::Survey | Request::Epoch(..) | Request::Measure(..) => None,
+        };
+        if let Some(shards) = &mut active_shards {
+            shards.sort_unstable();
+            shards.dedup();
+        }
+        Self { active_shards, request }
+    }
+
+    /// Decodes only the list of active shards from an encoded message.
+    pub fn decode_active_shards(message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
+        decode("message", message)
+    }
+
+    /// Returns whether a shard takes part in the step.
+    pub fn is_active(&self, shard: u32) -> bool {
+        self.active_shards.as_ref().is_none_or(|shards| shards.binary_search(&shard).is_ok())
+    }
+}
+
+/// The work of one step.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Request {
+    /// The statistics pass before training.
+    Survey,
+    /// The gradient of one batch: the epoch, the blocks by shard and number, and the parameters.
+    Batch(u32, Vec<(u32, u32)>, Vec<f32>),
+    /// A whole epoch on the only shard that has training rows.
+    Epoch(u32, Learner),
+    /// The inner steps of all replicas between two outer steps.
+    Round(ReplicaRound),
+    /// The loss of a data split with these parameters.
+    Measure(Segment, Vec<f32>),
+}
+
+/// One round of local SGD.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ReplicaRound {
+    /// The number of completed epochs.
+    pub epoch: u32,
+    /// The number of completed rounds in this epoch.
+    pub round: u32,
+    /// The number of rounds in an epoch.
+    pub rounds: u32,
+    /// The rows of each replica.
+    pub slices: Vec<ReplicaSlice>,
+    /// The adjustment of the job's optimizer.
+    pub scaling: InnerScaling,
+    /// The model and the optimizer state that every replica starts from.
+    pub start: Learner,
+}
+
+/// The result of one step on some shards. A loss is the pair of Σ weight · loss and Σ weight.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Partial {
+    /// The statistics, the weight of each class, the number of rows without a class, and the training rows by shard.
+    Survey(Box<Survey>, Vec<f64>, u64, Vec<(u32, u32)>),
+    /// The loss and the sums of the gradients.
+    Batch([f64; 2], Vec<f32>),
+    /// The loss and the model after the epoch.
+    Epoch([f64; 2], Learner),
+    /// The loss and the results of the replicas.
+    Round([f64; 2], ReplicaSum),
+    /// The loss.
+    Measure([f64; 2]),
+    /// The shard does not match the schema.
+    Fault(String),
+}
+
+/// Adds one loss to another.
+pub fn add(a: &mut [f64; 2], b: [f64; 2]) {
+    a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
+}
+
+impl Merge for Partial {
+    fn merge(&mut self, right: Self) {
+        match (&mut *self, right) {
+            (Partial::Fault(_), _) => {}
+            (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
+            (Partial::Survey(a, weights, odd, shards), Partial::Survey(b, w, o, s)) => {
+                a.merge(*b);
+                weights.iter_mut().zip(w).for_each(|(a, b)| *a += b);
+                *odd += o;
+                shards.extend(s);
+            }
+            (Partial::Batch(a, sums), Partial::Batch(b, s)) => {
+                add(a, b);
+                sums.iter_mut().zip(s).for_each(|(a, b)| *a += b);
+            }
+            (Partial::Round(a, sum), Partial::Round(b, other)) => {
+                add(a, b);
+                sum.add(other);
+            }
+            (Partial::Measure(a), Partial::Measure(b)) => add(a, b),
+            _ => *self = Partial::Fault("partials of two different steps met".into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::program::encode;
+
+    #[test]
+    fn active_shards_are_decoded_from_the_start_of_a_message() {
+        let active = |request: Request| Message::decode_active_shards(&encode(&Message::new(request)));
+        assert_eq!(active(Request::Batch(1, vec![(900, 0), (4, 7), (900, 3)], vec![0.5; 10])), Ok(Some(vec![4, 900])));
+        assert_eq!(active(Request::Measure(Segment::Train, vec![0.5; 10])), Ok(None));
+    }
+}
