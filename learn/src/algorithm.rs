@@ -3,6 +3,7 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::shard::EncodedShard;
 use crate::spill::{SectionReader, StateSection};
 
@@ -127,6 +128,11 @@ pub trait Algorithm: Send + Sync + 'static {
     /// How partials become a total.
     fn exchange(&self) -> Exchange {
         Exchange::Tree
+    }
+    /// Returns the algorithm itself if workers can merge its partials among themselves
+    /// ([`crate::program::reduce_scatter`]).
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        None
     }
     /// What this step broadcasts.
     fn message(&self, state: &Self::State) -> Self::Message;

@@ -30,6 +30,7 @@ pub mod registry;
 pub mod reproducible;
 pub mod search;
 pub mod shard;
+pub mod shared_merger;
 pub mod spill;
 pub mod statistics;
 pub mod suggest;

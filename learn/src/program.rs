@@ -1,6 +1,8 @@
 //! Algorithms behind bytes: what coordinator and worker hold, whatever the algorithm is.
 //! [`ProgramSpec`] is data (it travels and is journalled); [`ProgramSpec::build`] gives the code.
 
+pub mod elementwise;
+pub mod reduce_scatter;
 pub mod together;
 
 use std::any::Any;
@@ -8,6 +10,7 @@ use std::any::Any;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
+use self::reduce_scatter::ErasedReduceScatter;
 use crate::algorithm::{Algorithm, Exchange, LearnError, Merge, Progress, Report, Wire};
 use crate::shard::{EncodedShard, Schema};
 use crate::spill::{SectionReader, SectionSource, StateSection};
@@ -143,6 +146,10 @@ pub trait Program: Send + Sync {
     fn load(&self, checkpoint: &[u8]) -> Result<State, LearnError>;
     /// How partials become a total.
     fn exchange(&self) -> Exchange;
+    /// See [`Algorithm::exchanger`].
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        None
+    }
     /// What a step broadcasts.
     fn message(&self, state: &State) -> Result<Vec<u8>, LearnError>;
     /// Returns the shards that take part in the step of a message; see [`Algorithm::active_shards`].
@@ -275,6 +282,10 @@ impl<A: Algorithm> Program for Erased<A> {
 
     fn exchange(&self) -> Exchange {
         self.0.exchange()
+    }
+
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        self.0.exchanger()
     }
 
     fn message(&self, state: &State) -> Result<Vec<u8>, LearnError> {

@@ -14,6 +14,7 @@ mod metrics_golden;
 mod odd_data;
 mod profile_golden;
 mod ranking_golden;
+mod reduce_scatter;
 mod reproducible;
 mod statistics;
 mod tree;

@@ -14,6 +14,8 @@ use crate::linalg::Symmetric;
 use crate::math;
 use crate::model::{LinearModel, Model, Task};
 use crate::optimizer::{Lbfgs, Newton, Status, Stop};
+use crate::program::elementwise::ElementwisePartial;
+use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::shard::{EncodedShard, Schema, Segment, Shared};
 
 /// Relative gradient above which a stalled fit is not called converged.
@@ -155,6 +157,10 @@ impl Algorithm for Glm {
         Ok(State { scaling: None, optimizer: None, status: Status::Continue })
     }
 
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        Some(self)
+    }
+
     fn message(&self, state: &State) -> Message {
         let (Some(scaling), Some(optimizer)) = (&state.scaling, &state.optimizer) else { return Message::Survey };
         let point = self.point(scaling, optimizer.ask());
@@ -236,6 +242,26 @@ impl Algorithm for Glm {
         let model = Model::Linear(LinearModel { task, intercept, coefficients });
         let expected = crate::explain::linear::expected(&model, &self.schema, &scaling.mean);
         Ok(FittedLinear { model, iterations: optimizer.iterations(), converged, loss, warnings, expected })
+    }
+}
+
+impl ElementwisePartial for Glm {
+    fn estimate_vector_bytes(&self, state: &State) -> usize {
+        let side = self.schema.width() + 1;
+        match &state.optimizer {
+            None => summed(2 * side),
+            Some(optimizer) if optimizer.wants_hessian() => summed(side * (side + 1) / 2),
+            Some(_) => summed(side),
+        }
+    }
+
+    fn select_vectors(partial: &mut Partial) -> Vec<&mut Vec<f64>> {
+        match partial {
+            Partial::Survey(survey) => survey.select_sparse_sums(),
+            Partial::Gradient { sums, .. } => vec![sums],
+            Partial::SecondOrder { gradient, hessian, .. } => vec![gradient, hessian],
+            Partial::Fault(_) => Vec::new(),
+        }
     }
 }
 

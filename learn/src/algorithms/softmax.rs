@@ -14,6 +14,8 @@ use crate::linalg::Symmetric;
 use crate::math;
 use crate::model::{Fitted, Model, SoftmaxModel};
 use crate::optimizer::{Lbfgs, Status, Stop, l1_norm};
+use crate::program::elementwise::ElementwisePartial;
+use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::shard::{EncodedShard, Schema, Segment};
 
 /// Relative gradient above which a stalled fit is not called converged.
@@ -84,7 +86,7 @@ pub enum Message {
 }
 
 /// What a shard answers.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Partial {
     /// To a first look; the weights of the classes, and rows of none.
     Survey(Box<Survey>, Vec<f64>, u64),
@@ -323,6 +325,25 @@ fn overflow() -> LearnError {
     LearnError::Data("the fit overflows: scale the features down".into())
 }
 
+impl ElementwisePartial for Softmax {
+    fn estimate_vector_bytes(&self, state: &State) -> usize {
+        let coordinates = self.classes() * self.side();
+        match &state.begun {
+            None => summed(2 * self.side()),
+            Some(begun) if begun.is_bent => summed(coordinates.pow(2) / 2),
+            Some(_) => summed(coordinates),
+        }
+    }
+
+    fn select_vectors(partial: &mut Partial) -> Vec<&mut Vec<f64>> {
+        match partial {
+            Partial::Survey(survey, ..) => survey.select_sparse_sums(),
+            Partial::Gradient(.., sums) | Partial::Curvature(_, sums) => vec![sums],
+            Partial::Fault(_) => Vec::new(),
+        }
+    }
+}
+
 impl Algorithm for Softmax {
     type State = State;
     type Message = Message;
@@ -333,6 +354,10 @@ impl Algorithm for Softmax {
 
     fn start(&self) -> Result<State, LearnError> {
         Ok(State { begun: None, status: Status::Continue })
+    }
+
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        Some(self)
     }
 
     fn message(&self, state: &State) -> Message {

@@ -119,8 +119,8 @@ impl Partial {
                     && other.is_of(a.bad_values.len(), slots)
             }
             (Partial::Gradient { sums, .. }, Partial::Gradient { .. }) => other.is_of(0, sums.len()),
-            (Partial::SecondOrder { gradient, .. }, Partial::SecondOrder { .. }) => {
-                other.is_of(0, gradient.len().saturating_sub(1))
+            (Partial::SecondOrder { gradient, hessian, .. }, Partial::SecondOrder { gradient: g, hessian: h, .. }) => {
+                (gradient.len(), hessian.len()) == (g.len(), h.len())
             }
             (Partial::Fault(_), _) | (_, Partial::Fault(_)) => true,
             _ => false,

@@ -69,6 +69,13 @@ pub fn survey(level: Level, classes: usize, apart: bool, design: &Design<'_>, ro
     level.run(Look { classes, apart, design, rows })
 }
 
+impl Survey {
+    /// Returns the vectors that have one sum per slot of a sparse column.
+    pub(crate) fn select_sparse_sums(&mut self) -> Vec<&mut Vec<f64>> {
+        self.sparse.iter_mut().flat_map(|sums| [&mut sums.linear, &mut sums.squares]).collect()
+    }
+}
+
 impl Merge for SparseSums {
     fn merge(&mut self, right: Self) {
         for (a, b) in [(&mut self.linear, right.linear), (&mut self.squares, right.squares)] {

@@ -6,15 +6,18 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
+use crate::program::reduce_scatter::ExchangeOffer;
 
 use super::CELLS;
 use super::boosting::{Message, Part};
+use super::exchange::OwnerAnswers;
 use super::grown::Grown;
 use super::growth::Growing;
 use super::histogram::Histogram;
 use super::params::Settings;
 use super::partial::LeafSum;
 use super::ranges::{Owner, Question, Rules, ranges};
+use super::remote::RemoteOwners;
 use super::split::Scale;
 
 /// What a step may cost.
@@ -58,13 +61,16 @@ pub struct Batch {
     /// A range each. They can be lost: then questions ask for more.
     #[serde(skip)]
     owners: Vec<Owner>,
+    /// Replaces `owners` while workers search the splits.
+    #[serde(skip)]
+    remote: Option<RemoteOwners>,
 }
 
 impl Batch {
     /// Roots of trees, each with its units.
     pub fn new(trees: impl Iterator<Item = (u32, Scale)>) -> Self {
         let trees = trees.map(|(tree, scale)| Growing::new(tree, scale)).collect();
-        Self { trees, range: 0, window: Vec::new(), owners: Vec::new() }
+        Self { trees, range: 0, window: Vec::new(), owners: Vec::new(), remote: None }
     }
 
     /// Number of trees.
@@ -92,6 +98,34 @@ impl Batch {
         self.trees.iter().any(|tree| tree.splits.is_empty() && tree.is_held_back)
     }
 
+    /// Returns the number of leaves of all trees.
+    pub(super) fn count_leaves(&self) -> usize {
+        self.trees.iter().map(Growing::leaf_count).sum()
+    }
+
+    /// Decides who searches the splits of the next step: the workers of `offer`, or else the coordinator.
+    pub(super) fn place_owners(&mut self, limits: &Limits, features: usize, offer: Option<ExchangeOffer>, has_small_roots: bool) {
+        let Some(offer) = offer else {
+            self.remote = None;
+            return;
+        };
+        self.owners.clear();
+        if offer.are_caches_lost || self.remote.as_ref().is_none_or(|remote| remote.partitions() != offer.workers) {
+            self.remote = Some(RemoteOwners::new(offer.workers, ranges(features, limits.range).len() == 1, has_small_roots));
+        }
+    }
+
+    /// Returns the owners on workers, unless the coordinator searches the splits.
+    pub(super) fn remote_owners(&self) -> Option<&RemoteOwners> {
+        self.remote.as_ref()
+    }
+
+    /// Returns the questions of the next step, in the order of their histograms.
+    pub(super) fn list_questions(&self, limits: &Limits, features: usize) -> impl Iterator<Item = Question> {
+        let asked = self.window(limits, &self.range(limits, features));
+        self.trees.iter().zip(asked).flat_map(|(tree, count)| (0..count as usize).map(move |at| tree.question(at)))
+    }
+
     /// What the next step asks of trees over so many features.
     pub fn message(&self, limits: &Limits, features: usize) -> Message {
         let part = |tree: &Growing, nodes| Part { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes };
@@ -105,36 +139,43 @@ impl Batch {
 
     /// The trees of which histograms are needed next, with the nodes.
     fn asked(&self, limits: &Limits, features: usize) -> Vec<(&Growing, Vec<u32>)> {
-        let asked = self.window(limits, self.range(limits, features).len());
-        let nodes = |tree: &Growing, count: u32| (0..count as usize).flat_map(|at| self.needs(&tree.question(at))).collect();
+        let range = self.range(limits, features);
+        let asked = self.window(limits, &range);
+        let nodes =
+            |tree: &Growing, count: u32| (0..count as usize).flat_map(|at| self.needs(&tree.question(at), &range).0).collect();
         let trees = self.trees.iter().zip(asked).map(|(tree, count)| (tree, nodes(tree, count)));
         trees.filter(|(_, nodes): &(_, Vec<u32>)| !nodes.is_empty()).collect()
     }
 
-    fn range(&self, limits: &Limits, features: usize) -> Range<usize> {
+    /// Returns the features of the next step.
+    pub(super) fn range(&self, limits: &Limits, features: usize) -> Range<usize> {
         ranges(features, limits.range).into_iter().nth(self.range as usize).unwrap_or(features..features)
     }
 
-    /// Nodes whose histograms of the range are needed.
-    fn needs(&self, question: &Question) -> Vec<u32> {
-        match self.owners.get(self.range as usize) {
-            Some(owner) => owner.needs(question),
-            None => question.nodes.iter().map(|open| open.node).collect(),
+    /// Returns the nodes whose histograms of the range are needed, and the cells that these count as.
+    fn needs(&self, question: &Question, range: &Range<usize>) -> (Vec<u32>, usize) {
+        let all = question.nodes.iter().map(|open| open.node);
+        if let Some(remote) = &self.remote {
+            let route = remote.route(question, range);
+            return (all.take(route.nodes).collect(), route.words);
         }
+        let nodes = self.owners.get(self.range as usize).map_or_else(|| all.collect(), |owner| owner.needs(question));
+        let cells = nodes.len() * (range.len() * CELLS).max(1);
+        (nodes, cells)
     }
 
     /// How many questions of each tree are asked at once: as many as the limits have room for, at least one. The same
     /// ones for every range.
-    fn window(&self, limits: &Limits, features: usize) -> Vec<u32> {
+    fn window(&self, limits: &Limits, range: &Range<usize>) -> Vec<u32> {
         if self.range > 0 {
             return self.window.clone();
         }
-        let mut room = limits.cells / (features * CELLS).max(1);
+        let mut room = limits.cells;
         let mut first = true;
         let mut count = |tree: &Growing| {
             let mut count = 0;
             for at in 0..tree.open() {
-                let cost = self.needs(&tree.question(at)).len();
+                let (_, cost) = self.needs(&tree.question(at), range);
                 if cost > room && !first {
                     room = 0;
                     break;
@@ -165,7 +206,7 @@ impl Batch {
         let features = rules.bins.features.len();
         let all = ranges(features, limits.range);
         let range = self.range(limits, features);
-        let asked = self.window(limits, range.len());
+        let asked = self.window(limits, &range);
         if self.owners.is_empty() {
             self.owners = all.iter().cloned().map(Owner::new).collect();
         }
@@ -191,22 +232,45 @@ impl Batch {
         if histograms.next().is_some() {
             return Err(wrong());
         }
-        if self.range as usize + 1 < all.len() {
-            (self.range, self.window) = (self.range + 1, asked);
-            return Ok(());
-        }
-        self.close(limits, rules, &asked);
+        self.close(limits, rules, asked);
         Ok(())
     }
 
-    /// Ends the questions that were asked about every range.
-    fn close(&mut self, limits: &Limits, rules: Rules<'_>, asked: &[u32]) {
-        for (tree, &count) in self.trees.iter_mut().zip(asked) {
+    /// Applies the answers of remote owners, in place of [`Batch::take`].
+    pub(super) fn take_answers(
+        &mut self,
+        limits: &Limits,
+        rules: Rules<'_>,
+        results: Vec<OwnerAnswers>,
+    ) -> Result<(), LearnError> {
+        let range = self.range(limits, rules.bins.features.len());
+        let asked = self.window(limits, &range);
+        let unexpected = || LearnError::Data("an owner answered about other trees than it was asked about".into());
+        let remote = self.remote.as_mut().ok_or_else(unexpected)?;
+        for OwnerAnswers { tree, placement, answers } in results {
+            answers.iter().for_each(|answer| remote.record(tree, &range, placement, answer, rules.settings.together == 1));
+            self.trees.iter_mut().find(|growing| growing.tree == tree).ok_or_else(unexpected)?.hear(answers);
+        }
+        self.close(limits, rules, asked);
+        Ok(())
+    }
+
+    /// Moves on to the next range. After the last one, ends the questions that were asked.
+    fn close(&mut self, limits: &Limits, rules: Rules<'_>, asked: Vec<u32>) {
+        if self.range as usize + 1 < ranges(rules.bins.features.len(), limits.range).len() {
+            (self.range, self.window) = (self.range + 1, asked);
+            return;
+        }
+        for (tree, count) in self.trees.iter_mut().zip(asked) {
             if count > 0 {
                 tree.close(rules, &mut self.owners, count as usize);
             }
         }
         self.owners.iter_mut().fold(limits.kept, |room, owner| owner.shrink(room));
+        if let Some(remote) = &mut self.remote {
+            let parents = self.trees.iter().flat_map(|tree| tree.list_possible_parents().map(move |node| (tree.tree, node)));
+            remote.retain(&parents.collect(), limits.kept);
+        }
         (self.range, self.window) = (0, Vec::new());
     }
 
@@ -216,7 +280,7 @@ impl Batch {
     /// # Errors
     /// The sums are not one for each leaf, and class where a tree tells them apart.
     pub fn finish(&self, settings: &Settings, base: &[f64], unit: f64, sums: &[LeafSum]) -> Result<Vec<Grown>, LearnError> {
-        let leaves = self.trees.iter().map(Growing::leaf_count).sum::<usize>() * settings.together;
+        let leaves = self.count_leaves() * settings.together;
         if leaves != sums.len() {
             return Err(LearnError::Data(format!("{} sums came for {leaves} leaves", sums.len())));
         }

@@ -65,12 +65,21 @@ impl Boosting {
     }
 
     pub(super) fn take_sample(&self, state: &mut State, keys: Vec<Keys>) -> Result<Progress, LearnError> {
-        let columns = self.next_columns(state);
-        if columns.len() != keys.len() {
+        self.take_bins(state, self.compute_bins(keys))
+    }
+
+    /// Computes the bins of each column of a merged sample.
+    pub(super) fn compute_bins(&self, columns: Vec<Keys>) -> Vec<FeatureBins> {
+        let least_rows = if self.settings.regularization.min_samples_leaf as usize >= ROWS { ROWS } else { 1 };
+        columns.into_iter().map(|keys| bins_of(&keys.sorted(), self.settings.max_bins, least_rows)).collect()
+    }
+
+    /// Stores the bins of the columns that the step sampled.
+    pub(super) fn take_bins(&self, state: &mut State, bins: Vec<FeatureBins>) -> Result<Progress, LearnError> {
+        if self.next_columns(state).len() != bins.len() {
             return Err(LearnError::Data("a sample is of other columns than the step asked for".into()));
         }
-        let least_rows = if self.settings.regularization.min_samples_leaf as usize >= ROWS { ROWS } else { 1 };
-        state.numbers.extend(keys.into_iter().map(|keys| bins_of(&keys.sorted(), self.settings.max_bins, least_rows)));
+        state.numbers.extend(bins);
         self.begin_unless_asking(state)
     }
 

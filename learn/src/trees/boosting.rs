@@ -7,9 +7,11 @@ use crate::algorithm::{Algorithm, Exchange, LearnError, Progress, Report, merge_
 use crate::algorithms::scaling::ClassWeight;
 use crate::kernels::Level;
 use crate::model::Model;
+use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::shard::{EncodedShard, Schema, Segment};
 use crate::spill::{SectionReader, StateSection};
 
+use super::CELLS;
 use super::batch::Batch;
 use super::bins::{Bins, FeatureBins};
 use super::grown::{Grown, Split};
@@ -187,6 +189,10 @@ impl Algorithm for Boosting {
         Exchange::Sum
     }
 
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        Some(self)
+    }
+
     fn message(&self, state: &State) -> Message {
         let Some(survey) = &state.survey else { return Message::Survey };
         if let Some(search) = &state.search {
@@ -247,7 +253,10 @@ impl Algorithm for Boosting {
         match message {
             Message::Level { range: [first, end], parts } => {
                 let nodes: usize = parts.iter().map(|part| part.nodes.len()).sum();
-                nodes * self.settings.together * Histogram::most_bytes((end - first) as usize)
+                let features = (end - first) as usize;
+                // A step for remote owners can have more nodes than the limit allows as cells, because most are kept as rows.
+                let nodes = nodes.min((self.settings.limits.cells / (features * CELLS).max(1)).max(2));
+                nodes * self.settings.together * Histogram::most_bytes(features)
             }
             _ => 0,
         }
@@ -335,7 +344,7 @@ pub(super) fn best_iteration(losses: &[Losses]) -> usize {
 }
 
 impl Boosting {
-    fn context<'a>(&'a self, chapters: &'a [Chapter]) -> Context<'a> {
+    pub(super) fn context<'a>(&'a self, chapters: &'a [Chapter]) -> Context<'a> {
         Context { settings: &self.settings, objective: self.objective, schema: &self.schema, level: self.level, chapters }
     }
 

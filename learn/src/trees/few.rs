@@ -8,7 +8,7 @@ use super::sums::Cells;
 use crate::kernels::level::prefetch;
 
 /// Most rows that stay as they are.
-const MOST: usize = 1_024;
+pub(super) const MOST: usize = 1_024;
 /// Bytes of a rounded gradient and hessian.
 const PAIR: usize = 4;
 
@@ -93,6 +93,21 @@ impl Few {
     pub(super) fn column(&self, feature: usize) -> impl Iterator<Item = (u8, u64)> {
         let (at, shift) = (1 + feature / PER_WORD, feature % PER_WORD * 8);
         self.words.chunks_exact(self.stride()).map(move |row| ((row[at] >> shift) as u8, row[0]))
+    }
+
+    /// Returns the same rows with only some of their features.
+    pub(super) fn slice(&self, features: std::ops::Range<usize>) -> Self {
+        let mut out = Self::new(features.len());
+        let stride = out.stride();
+        out.words.resize(self.rows() * stride, 0);
+        for (row, own) in self.words.chunks_exact(self.stride()).zip(out.words.chunks_exact_mut(stride)) {
+            own[0] = row[0];
+            for (at, feature) in features.clone().enumerate() {
+                let bin = (row[1 + feature / PER_WORD] >> (feature % PER_WORD * 8)) & 0xff;
+                own[1 + at / PER_WORD] |= bin << (at % PER_WORD * 8);
+            }
+        }
+        out
     }
 
     /// Adds the rows of another node.

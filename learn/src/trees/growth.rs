@@ -107,6 +107,12 @@ impl Growing {
         Question { tree: self.tree, scale: self.scale, parent, nodes }
     }
 
+    /// Returns the nodes whose children are being asked about, or may be later.
+    pub(super) fn list_possible_parents(&self) -> impl Iterator<Item = u32> {
+        let candidates = self.nodes.iter().zip(0..).filter(|(node, _)| node.best.is_some()).map(|(_, number)| number);
+        candidates.chain(self.asked.iter().filter_map(|asked| asked.parent))
+    }
+
     /// Takes in what the owner of a range answered. Answers may come in any order.
     pub fn hear(&mut self, answers: Vec<Answer>) {
         for answer in answers {

@@ -87,6 +87,9 @@ pub struct Histogram {
     queue: Queue,
     /// All rows, as long as they are few; then there is nothing else.
     few: Few,
+    /// The features of [`Features::Some`]. Rows that were few add to the cells of all features, so the others are cleared at the
+    /// end; otherwise the encoded histogram would depend on the order in which shards were added.
+    selected: Option<Vec<u32>>,
 }
 
 /// Rows that wait: their bins and pairs.
@@ -154,6 +157,9 @@ impl Histogram {
     pub fn add(&mut self, binned: &Binned, pairs: &[u64], rows: &[u16], features: &Features) {
         assert!(self.first + self.features <= binned.features(), "rows with these features");
         self.rows += rows.len() as u64;
+        if let (Features::Some(list), None) = (features, &self.selected) {
+            self.selected = Some(list.clone());
+        }
         if self.is_few(rows.len()) {
             return self.few.add(binned, self.first, pairs, rows);
         }
@@ -260,11 +266,34 @@ impl Histogram {
     pub(super) fn settle(&mut self) {
         self.drain();
         self.turn(false);
+        let Some(selected) = self.selected.as_ref().filter(|_| !self.is_few(0)) else { return };
+        for feature in (0..self.features).filter(|j| selected.binary_search(&((self.first + j) as u32)).is_err()) {
+            let cells = feature * CELLS..(feature + 1) * CELLS;
+            self.packed.get_mut(cells.clone()).unwrap_or_default().fill(0);
+            self.wide.get_mut(cells).unwrap_or_default().fill([0; 2]);
+        }
+        self.selected = None;
+    }
+
+    /// Returns the histogram of some features of a settled histogram, counted from its first feature.
+    pub(super) fn slice(&self, features: Range<usize>) -> Self {
+        let count = features.len();
+        let sums = match (self.few(), self.words()) {
+            (Some(few), _) => Sums::Few(few.slice(features)),
+            (None, Some(words)) => Sums::Packed(words[features.start * CELLS..features.end * CELLS].to_vec()),
+            (None, None) => Sums::of_pairs(features.flat_map(|j| self.feature(j)).collect(), self.rows),
+        };
+        let mut out = Self::of_sums(count, self.rows, sums);
+        // Fewer features have fewer cells, which may now be smaller than the rows.
+        if !out.is_few(0) {
+            out.spread();
+        }
+        out
     }
 
     /// The same after [`Histogram::settle`].
     pub(super) fn settled(&self) -> std::borrow::Cow<'_, Self> {
-        if self.queue.pairs.is_empty() && !self.turned {
+        if self.queue.pairs.is_empty() && !self.turned && self.selected.is_none() {
             return std::borrow::Cow::Borrowed(self);
         }
         let mut out = self.clone();
@@ -279,6 +308,9 @@ impl Histogram {
     pub fn merge(&mut self, mut other: Self) {
         assert_eq!(self.features, other.features, "histograms of the same features");
         self.rows += other.rows;
+        if self.selected.is_none() && other.selected.is_some() {
+            (self.selected, self.first) = (other.selected.take(), other.first);
+        }
         if self.is_few(other.few.rows()) {
             return self.few.append(other.few);
         }

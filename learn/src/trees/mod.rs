@@ -9,6 +9,7 @@
 //!   the rows: [`few`]
 //! * at the coordinator: [`split`] and [`category`] find splits, of a range of features each ([`ranges`]); [`growth`]
 //!   decides which to take, for several trees side by side ([`batch`])
+//! * on workers instead, in a large cluster: [`exchange`], with the coordinator's record of the owners in [`remote`]
 //! * many classes that a forest's tree tells apart at once: [`classes`]
 //! * beside the usual: [`renewal`] (leaves that are quantiles of residuals), [`dropout`] (trees that are left out for a while)
 //! * what is left: [`grown`] (in bins, what workers apply) and [`tree`] (in values, what a model keeps);
@@ -29,6 +30,7 @@ mod compared;
 pub mod dropout;
 pub mod edges;
 pub mod exact;
+pub mod exchange;
 pub mod few;
 pub mod grown;
 pub mod growth;
@@ -45,6 +47,7 @@ pub mod partial;
 pub mod partition;
 pub mod queries;
 pub mod ranges;
+pub mod remote;
 pub mod renewal;
 mod renewing;
 mod rounds;

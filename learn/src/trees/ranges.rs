@@ -2,7 +2,7 @@
 //! by subtraction, and answers with the best split of its range; whoever asks chooses among the answers. Questions and
 //! answers are data, and owners know nothing of each other: they may stand side by side, or on different machines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -258,6 +258,17 @@ impl Owner {
     /// Drops a node that is not to be split.
     pub fn forget(&mut self, tree: u32, node: u32) {
         self.sums.remove(&(tree, node));
+    }
+
+    /// Drops all sums except those of the given pairs of tree and node.
+    pub(super) fn retain(&mut self, nodes: &BTreeSet<(u32, u32)>) {
+        self.sums.retain(|key, _| nodes.contains(key));
+    }
+
+    /// Returns the heap size of the kept sums.
+    pub(super) fn count_bytes(&self) -> usize {
+        let width = |sums: &Sums| if matches!(sums, Sums::Wide(_)) { size_of::<Pair>() } else { size_of::<u64>() };
+        self.sums.values().map(|sums| sums.len() * width(sums)).sum()
     }
 
     /// Drops a tree.

@@ -96,12 +96,21 @@ impl Boosting {
     }
 
     pub(super) fn take_level(&self, state: &mut State, histograms: Vec<Histogram>) -> Result<Progress, LearnError> {
+        self.grow(state, |batch, rules| batch.take(&self.settings.limits, rules, histograms))
+    }
+
+    /// Applies the result of a histogram step to the trees under way, and decides whether training continues.
+    pub(super) fn grow(
+        &self,
+        state: &mut State,
+        apply: impl FnOnce(&mut Batch, Rules<'_>) -> Result<(), LearnError>,
+    ) -> Result<Progress, LearnError> {
         let (Some(begin), Some(batch)) = (&state.begin, &mut state.growing) else {
             return Err(LearnError::Data("histograms came before a tree was begun".into()));
         };
         let regularization = &self.settings.regularization.of_rows(state.survey.as_ref().map_or(0, |survey| survey.rows));
         let rules = Rules { settings: &self.settings, regularization, bins: &begin.bins, level: self.level };
-        batch.take(&self.settings.limits, rules, histograms)?;
+        apply(batch, rules)?;
         // A round without splits adds nothing; where nothing is drawn, none after it would.
         let drops = self.settings.dropout.is_some();
         let drawn = [self.settings.subsample, self.settings.colsample_bytree, self.settings.colsample_bynode];

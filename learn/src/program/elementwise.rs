@@ -1,0 +1,58 @@
+//! Reduce-scatter for partials that are mostly long vectors of floats, such as gradients.
+//!
+//! An owner adds up one range of every vector along the fixed tree. Addition is per element, so the concatenated ranges have the
+//! same bits as the whole vectors would. The coordinator receives each vector once, whatever the number of workers.
+
+use super::reduce_scatter::{ExchangeOffer, ExchangePlan, ReduceScatter, repeat_task, slice_evenly};
+use crate::algorithm::{Algorithm, LearnError, Progress};
+
+/// An algorithm whose partial has vectors that are merged element by element. Its `merge` must accept two partials whose
+/// vectors are cut to the same range.
+pub trait ElementwisePartial: Algorithm<Partial: Clone> {
+    /// Returns the approximate size of the long vectors in a partial of the next step.
+    fn estimate_vector_bytes(&self, state: &Self::State) -> usize;
+    /// Returns the long vectors of a partial. Its other fields are small, and every owner merges them.
+    fn select_vectors(partial: &mut Self::Partial) -> Vec<&mut Vec<f64>>;
+}
+
+impl<A: ElementwisePartial> ReduceScatter for A {
+    /// The number of partitions.
+    type Routing = u32;
+    type Request = ();
+    type OwnerCache = ();
+    type Reduced = Option<A::Partial>;
+
+    fn plan(&self, state: &mut A::State, offer: ExchangeOffer) -> Option<ExchangePlan<u32, ()>> {
+        let bytes = self.estimate_vector_bytes(state) as u64 * u64::from(offer.workers);
+        offer
+            .is_worthwhile(bytes)
+            .then(|| ExchangePlan { routing: offer.workers, tasks: repeat_task(offer.workers as usize, || ()) })
+    }
+
+    fn split(&self, partitions: &u32, mut partial: A::Partial) -> Vec<Option<A::Partial>> {
+        let count = *partitions as usize;
+        let vectors: Vec<Vec<f64>> = A::select_vectors(&mut partial).into_iter().map(std::mem::take).collect();
+        let cut = |index: usize| {
+            let mut piece = partial.clone();
+            for (own, whole) in A::select_vectors(&mut piece).into_iter().zip(&vectors) {
+                *own = whole[slice_evenly(whole.len(), count, index)].to_vec();
+            }
+            Some(piece)
+        };
+        (0..count).map(cut).collect()
+    }
+
+    fn reduce(&self, (): (), _: &[A::Chapter], total: Option<A::Partial>, (): &mut ()) -> Result<Self::Reduced, LearnError> {
+        Ok(total)
+    }
+
+    fn gather(&self, state: &mut A::State, results: Vec<Option<Self::Reduced>>) -> Result<Progress, LearnError> {
+        let total = results.into_iter().flatten().flatten().reduce(|mut total, mut piece| {
+            for (whole, own) in A::select_vectors(&mut total).into_iter().zip(A::select_vectors(&mut piece)) {
+                whole.append(own);
+            }
+            total
+        });
+        self.update(state, total)
+    }
+}

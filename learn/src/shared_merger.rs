@@ -1,0 +1,80 @@
+//! Merges the partials of one step from several threads, with the same result as one thread would get.
+
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::algorithm::{Exchange, LearnError};
+use crate::tree::{Merger, cover, join};
+
+/// The total of a step while its partials arrive. No lock is held during a merge.
+#[derive(Debug)]
+pub struct SharedMerger<T> {
+    shards: u32,
+    order: Exchange,
+    state: Mutex<MergeState<T>>,
+}
+
+#[derive(Debug)]
+struct MergeState<T> {
+    tree: Merger<T>,
+    sum: Option<T>,
+    /// The number of shards whose partials are merged completely.
+    covered: u32,
+}
+
+impl<T> SharedMerger<T> {
+    /// Creates a merger for a step over this many shards.
+    pub fn new(shards: u32, order: Exchange) -> Self {
+        Self { shards, order, state: Mutex::new(MergeState { tree: Merger::new(shards), sum: None, covered: 0 }) }
+    }
+
+    /// Adds the partial of a range that no earlier call covered. Integer sums may cover any range; other partials must cover
+    /// exactly one block of the reduction tree.
+    pub fn insert<E: From<LearnError>>(
+        &self,
+        range: Range<u32>,
+        mut value: Option<T>,
+        merge: impl Fn(T, T) -> Result<T, E>,
+    ) -> Result<(), E> {
+        match self.order {
+            Exchange::Sum => {
+                while let Some(own) = value.take() {
+                    let mut state = self.lock();
+                    match state.sum.take() {
+                        Some(other) => {
+                            drop(state);
+                            value = Some(merge(other, own)?);
+                        }
+                        None => state.sum = Some(own),
+                    }
+                }
+            }
+            Exchange::Tree => {
+                let [mut block] = cover(range.clone(), self.shards)[..] else {
+                    return Err(LearnError::Data(format!("shards {range:?} are not a block of the reduction tree")).into());
+                };
+                loop {
+                    let halves = self.lock().tree.meet(block, value);
+                    let Some((parent, left, right)) = halves else { break };
+                    (block, value) = (parent, join(left, right, &merge)?);
+                }
+            }
+        }
+        self.lock().covered += range.len() as u32;
+        Ok(())
+    }
+
+    /// Takes the total and resets the merger. Fails unless every shard was inserted.
+    pub fn take_total(&self) -> Result<Option<T>, LearnError> {
+        let empty = MergeState { tree: Merger::new(self.shards), sum: None, covered: 0 };
+        let MergeState { tree, sum, covered } = std::mem::replace(&mut *self.lock(), empty);
+        if covered != self.shards {
+            return Err(LearnError::Data(format!("the partials cover {covered} of {} shards", self.shards)));
+        }
+        Ok(sum.or(tree.total().flatten()))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, MergeState<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,260 @@
+//! Reduce-scatter for trees. Owners compute bin edges from the sample, search splits in histograms, and add up the sums of
+//! leaves, so that the coordinator receives only edges, split candidates and one sum per leaf.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::algorithm::{Algorithm, LearnError, Progress};
+use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, ReduceScatter, repeat_task, slice_evenly};
+
+use super::batch::Batch;
+use super::bins::FeatureBins;
+use super::boosting::{Boosting, Chapter, State};
+use super::few;
+use super::histogram::Histogram;
+use super::partial::{LeafSum, Partial};
+use super::ranges::{Answer, Owner, Question, Rules};
+use super::remote::{NodePlacement, slice_features};
+
+/// The approximate encoded size of the sums of one leaf.
+const LEAF_BYTES: u64 = 16;
+
+/// Tells a worker how to split a partial of trees.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreeRouting {
+    partitions: u32,
+    /// The placement of each node of a histogram step. Other partials are cut into equal parts.
+    nodes: Vec<NodePlacement>,
+}
+
+/// The task of an owner.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum TreeRequest {
+    /// Computes the bins of its columns of the sample.
+    Bins,
+    /// Finds the best splits.
+    Splits(SplitRequest),
+    /// Returns the sums of its leaves.
+    Leaves,
+}
+
+/// The nodes in which one owner searches splits.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SplitRequest {
+    /// The number of training rows.
+    rows: u64,
+    /// The features of the step.
+    range: Range<usize>,
+    /// The owner's slice of them.
+    slice: Range<usize>,
+    /// In the order of their histograms.
+    questions: Vec<RoutedQuestion>,
+    /// The pairs of tree and node whose cached sums are still needed.
+    keep: BTreeSet<(u32, u32)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct RoutedQuestion {
+    question: Question,
+    placement: NodePlacement,
+    /// The number of its nodes that come with histograms.
+    nodes: usize,
+}
+
+/// The result of one owner.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum TreeResult {
+    /// The bins of its columns.
+    Bins(Vec<FeatureBins>),
+    /// The answers to its questions.
+    Splits(Vec<OwnerAnswers>),
+    /// The sums of its leaves.
+    Leaves(Vec<LeafSum>),
+    /// A shard cannot be read.
+    Fault(String),
+}
+
+/// The answers of one owner to one question.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OwnerAnswers {
+    pub(super) tree: u32,
+    pub(super) placement: NodePlacement,
+    pub(super) answers: Vec<Answer>,
+}
+
+/// The sums that a partition keeps between steps, by the first feature and the end of their range.
+pub type SplitCache = BTreeMap<(usize, usize), Owner>;
+
+impl ReduceScatter for Boosting {
+    type Routing = TreeRouting;
+    type Request = TreeRequest;
+    type OwnerCache = SplitCache;
+    type Reduced = TreeResult;
+
+    fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
+        let rows = state.survey.as_ref().filter(|_| state.search.is_none())?.rows;
+        // The rows themselves bound the histograms of a level. Unlike those, they are the same at every step, so that a tree
+        // does not move between the coordinator and the workers and lose its cached histograms.
+        let is_large = offer.is_worthwhile(rows.saturating_mul(self.schema.features.len() as u64 + 4));
+        let evenly = |items: usize, request: TreeRequest| {
+            let partitions = items.clamp(1, offer.workers as usize);
+            let routing = TreeRouting { partitions: partitions as u32, nodes: Vec::new() };
+            ExchangePlan { routing, tasks: repeat_task(partitions, || request.clone()) }
+        };
+        let Some(begin) = &state.begin else {
+            return is_large.then(|| evenly(self.next_columns(state).len(), TreeRequest::Bins));
+        };
+        let (features, batch) = (begin.bins.features.len(), state.growing.as_mut().filter(|_| state.renewing.is_none())?);
+        if batch.is_grown() {
+            let leaves = batch.count_leaves() * self.settings.together;
+            let bytes = leaves as u64 * LEAF_BYTES * u64::from(offer.workers);
+            return offer.is_worthwhile(bytes).then(|| evenly(leaves, TreeRequest::Leaves));
+        }
+        let has_small_roots = rows as f64 * self.settings.subsample <= 4.0 * few::MOST as f64;
+        batch.place_owners(&self.settings.limits, features, is_large.then_some(offer), has_small_roots);
+        self.plan_splits(batch, features, rows)
+    }
+
+    fn split(&self, routing: &TreeRouting, partial: Partial) -> Vec<Option<Partial>> {
+        let count = routing.partitions as usize;
+        match partial {
+            Partial::Sample(columns) => cut_evenly(columns, count).map(|own| Some(Partial::Sample(own))).collect(),
+            Partial::Leaves(sums) => cut_evenly(sums, count).map(|own| Some(Partial::Leaves(own))).collect(),
+            Partial::Level(histograms) => {
+                let mut pieces = vec![Vec::new(); count];
+                let placements =
+                    routing.nodes.iter().flat_map(|placement| std::iter::repeat_n(*placement, self.settings.together));
+                for (mut histogram, placement) in histograms.into_iter().zip(placements) {
+                    if let NodePlacement::Whole(partition) = placement {
+                        pieces[partition as usize].push(histogram);
+                        continue;
+                    }
+                    histogram.settle();
+                    for (piece, slice) in pieces.iter_mut().zip(slice_features(histogram.features(), routing.partitions)) {
+                        piece.push(histogram.slice(slice));
+                    }
+                }
+                pieces.into_iter().map(|own| (!own.is_empty()).then_some(Partial::Level(own))).collect()
+            }
+            other => vec![Some(other); count],
+        }
+    }
+
+    fn reduce(
+        &self,
+        request: TreeRequest,
+        chapters: &[Chapter],
+        total: Option<Partial>,
+        cache: &mut SplitCache,
+    ) -> Result<TreeResult, LearnError> {
+        match (request, total) {
+            (_, Some(Partial::Fault(fault))) => Ok(TreeResult::Fault(fault)),
+            (TreeRequest::Bins, Some(Partial::Sample(keys))) => Ok(TreeResult::Bins(self.compute_bins(keys))),
+            (TreeRequest::Leaves, Some(Partial::Leaves(sums))) => Ok(TreeResult::Leaves(sums)),
+            (TreeRequest::Splits(request), Some(Partial::Level(histograms))) => {
+                self.search_splits(request, chapters, histograms, cache)
+            }
+            (TreeRequest::Splits(request), None) => self.search_splits(request, chapters, Vec::new(), cache),
+            _ => Err(LearnError::Data("an owner received the partials of another step".into())),
+        }
+    }
+
+    fn measure_cache(&self, cache: &SplitCache) -> usize {
+        cache.values().map(Owner::count_bytes).sum()
+    }
+
+    fn gather(&self, state: &mut State, results: Vec<Option<TreeResult>>) -> Result<Progress, LearnError> {
+        let (mut bins, mut answers, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
+        for result in results.into_iter().flatten() {
+            match result {
+                TreeResult::Bins(own) => bins.extend(own),
+                TreeResult::Splits(own) => answers.extend(own),
+                TreeResult::Leaves(own) => leaves.extend(own),
+                TreeResult::Fault(fault) => return Err(LearnError::Data(fault)),
+            }
+        }
+        match &state.growing {
+            None => self.take_bins(state, bins),
+            Some(batch) if batch.is_grown() => self.update(state, Some(Partial::Leaves(leaves))),
+            Some(_) => self.grow(state, |batch, rules| batch.take_answers(&self.settings.limits, rules, answers)),
+        }
+    }
+}
+
+impl Boosting {
+    /// Distributes the questions of the next step to their owners. Returns `None` if the coordinator is the only owner.
+    fn plan_splits(&self, batch: &Batch, features: usize, rows: u64) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
+        let (owners, range) = (batch.remote_owners()?, batch.range(&self.settings.limits, features));
+        let slices: Vec<Range<usize>> = slice_features(range.len(), owners.partitions()).collect();
+        let list_owners = |placement: NodePlacement| match placement {
+            NodePlacement::ByFeature => 0..slices.len(),
+            NodePlacement::Whole(partition) => partition as usize..partition as usize + 1,
+        };
+        let create_request = |partition: usize| {
+            let slice = slices.get(partition).map_or(0..0, |own| range.start + own.start..range.start + own.end);
+            SplitRequest { rows, range: range.clone(), slice, questions: Vec::new(), keep: BTreeSet::new() }
+        };
+        let mut requests: Vec<SplitRequest> = (0..owners.partitions() as usize).map(create_request).collect();
+        let mut routing = TreeRouting { partitions: owners.partitions(), nodes: Vec::new() };
+        for question in batch.list_questions(&self.settings.limits, features) {
+            let route = owners.route(&question, &range);
+            routing.nodes.extend(std::iter::repeat_n(route.placement, route.nodes));
+            for request in &mut requests[list_owners(route.placement)] {
+                request.questions.push(RoutedQuestion {
+                    question: question.clone(),
+                    placement: route.placement,
+                    nodes: route.nodes,
+                });
+            }
+        }
+        for (tree, node, placement) in owners.list_cached(&range) {
+            for request in &mut requests[list_owners(placement)] {
+                request.keep.insert((tree, node));
+            }
+        }
+        let create_task = |request: SplitRequest| {
+            let needs_partials = request.questions.iter().any(|routed| routed.nodes > 0);
+            (!request.questions.is_empty()).then_some(OwnerTask { request: TreeRequest::Splits(request), needs_partials })
+        };
+        Some(ExchangePlan { routing, tasks: requests.into_iter().map(create_task).collect() })
+    }
+
+    /// Answers an owner's questions from its merged histograms and its cache.
+    fn search_splits(
+        &self,
+        request: SplitRequest,
+        chapters: &[Chapter],
+        histograms: Vec<Histogram>,
+        cache: &mut SplitCache,
+    ) -> Result<TreeResult, LearnError> {
+        let SplitRequest { rows, range, slice, questions, keep } = request;
+        let regularization = &self.settings.regularization.of_rows(rows);
+        let rules =
+            Rules { settings: &self.settings, regularization, bins: &self.context(chapters).begin()?.bins, level: self.level };
+        let in_range = cache.iter_mut().filter(|((first, _), _)| range.contains(first));
+        in_range.for_each(|(_, owner)| owner.retain(&keep));
+        let mut histograms = histograms.into_iter();
+        let mut results = Vec::with_capacity(questions.len());
+        for RoutedQuestion { question, placement, nodes } in questions {
+            let features = if placement == NodePlacement::ByFeature { &slice } else { &range };
+            let owner = cache.entry((features.start, features.end)).or_insert_with(|| Owner::new(features.clone()));
+            if owner.needs(&question).len() > nodes {
+                return Err(LearnError::Data("the owner does not have the histogram of a parent node".into()));
+            }
+            let own: Vec<Histogram> = histograms.by_ref().take(nodes * self.settings.together).collect();
+            if own.len() != nodes * self.settings.together || own.iter().any(|histogram| histogram.features() != features.len()) {
+                return Err(LearnError::Data("an owner received the histograms of other nodes than it was asked about".into()));
+            }
+            results.push(OwnerAnswers { tree: question.tree, placement, answers: owner.answer(rules, &question, own) });
+        }
+        Ok(TreeResult::Splits(results))
+    }
+}
+
+/// Cuts a list into `count` contiguous parts of nearly equal length.
+fn cut_evenly<T>(items: Vec<T>, count: usize) -> impl Iterator<Item = Vec<T>> {
+    let (length, mut items) = (items.len(), items.into_iter());
+    (0..count).map(move |index| items.by_ref().take(slice_evenly(length, count, index).len()).collect())
+}

@@ -1,0 +1,134 @@
+//! The coordinator's record of which histograms the owners on workers keep, and the routing of nodes to those owners.
+//!
+//! The histograms of a large node are partitioned by feature. A small node travels as its rows, and goes whole to one owner.
+//! That owner then grows everything below it without further histograms.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::CELLS;
+use super::few::{self, Few};
+use super::layout::PER_WORD;
+use super::ranges::{Answer, Question};
+use crate::program::reduce_scatter::slice_evenly;
+
+/// The fewest features of one owner. Narrower slices cost more in requests than they save in bytes.
+const MIN_SLICE_FEATURES: usize = 2;
+
+/// The owners of a node's histogram.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum NodePlacement {
+    /// Each of the first partitions has a slice of the features.
+    ByFeature,
+    /// This partition has all features.
+    Whole(u32),
+}
+
+/// The owners of a question, and the histograms that they need from the workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct QuestionRoute {
+    pub placement: NodePlacement,
+    /// The number of leading nodes of the question whose histograms are needed.
+    pub nodes: usize,
+    /// An upper bound on the words that these histograms take in a worker's accumulator.
+    pub words: usize,
+}
+
+/// A node whose sums an owner keeps for its children.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct CachedNode {
+    placement: NodePlacement,
+    /// Its size on each owner.
+    words: usize,
+}
+
+/// The owners of one batch of trees.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct RemoteOwners {
+    partitions: u32,
+    /// Whether one step covers all features. Otherwise no owner can have whole rows.
+    is_single_range: bool,
+    /// Whether the roots may have so few rows that they travel as rows.
+    has_small_roots: bool,
+    /// The key is the tree, the node and the first feature of the step's range.
+    cached: BTreeMap<(u32, u32, usize), CachedNode>,
+}
+
+/// Returns the slices into which the features of a step are partitioned, relative to its first feature.
+pub(super) fn slice_features(features: usize, partitions: u32) -> impl Iterator<Item = Range<usize>> {
+    let count = (features / MIN_SLICE_FEATURES).clamp(1, partitions.max(1) as usize);
+    (0..count).map(move |index| slice_evenly(features, count, index))
+}
+
+/// Returns the words that a node takes when it is kept as rows.
+fn count_row_words(rows: u64, features: usize) -> usize {
+    rows as usize * (1 + features.div_ceil(PER_WORD))
+}
+
+impl RemoteOwners {
+    /// Creates owners that keep nothing.
+    pub fn new(partitions: u32, is_single_range: bool, has_small_roots: bool) -> Self {
+        Self { partitions, is_single_range, has_small_roots, cached: BTreeMap::new() }
+    }
+
+    pub fn partitions(&self) -> u32 {
+        self.partitions
+    }
+
+    /// Decides who answers a question about a range of features.
+    pub fn route(&self, question: &Question, range: &Range<usize>) -> QuestionRoute {
+        let (all, cells) = (question.nodes.len(), range.len() * CELLS);
+        let by_feature = |nodes: usize| QuestionRoute { placement: NodePlacement::ByFeature, nodes, words: nodes * cells };
+        let whole = |node: u32, words: usize| {
+            // Siblings have consecutive numbers, so half the number spreads questions over all partitions.
+            let placement = NodePlacement::Whole((node / 2).wrapping_add(question.tree) % self.partitions);
+            QuestionRoute { placement, nodes: all, words }
+        };
+        let Some(parent) = question.parent else {
+            return if self.is_single_range && self.has_small_roots { whole(0, cells) } else { by_feature(all) };
+        };
+        let cached = self.cached.get(&(question.tree, parent.node, range.start)).map(|cached| cached.placement);
+        match (cached, question.nodes.as_slice()) {
+            (Some(placement @ NodePlacement::Whole(_)), _) => QuestionRoute { placement, nodes: 0, words: 0 },
+            (_, [small, ..]) if self.is_single_range && parent.rows <= Few::most(range.len()) as u64 => {
+                whole(small.node + 1, count_row_words(parent.rows, range.len()))
+            }
+            // The larger sibling is the parent minus the smaller one.
+            (Some(NodePlacement::ByFeature), [_, large]) if large.rows > few::MOST as u64 => by_feature(1),
+            _ => by_feature(all),
+        }
+    }
+
+    /// Records that an owner has answered for a node, and so keeps its sums if they can serve its children.
+    pub fn record(&mut self, tree: u32, range: &Range<usize>, placement: NodePlacement, answer: &Answer, can_subtract: bool) {
+        let words = match placement {
+            NodePlacement::Whole(_) if answer.rows <= Few::most(range.len()) as u64 => count_row_words(answer.rows, range.len()),
+            NodePlacement::ByFeature if can_subtract && answer.rows > few::MOST as u64 => {
+                range.len().div_ceil(slice_features(range.len(), self.partitions).count()) * CELLS
+            }
+            _ => return,
+        };
+        self.cached.insert((tree, answer.node, range.start), CachedNode { placement, words });
+    }
+
+    /// Forgets all nodes except the given pairs of tree and node, and of those the ones beyond `limit` words on one owner.
+    pub fn retain(&mut self, parents: &BTreeSet<(u32, u32)>, limit: usize) {
+        // One budget per partition, and a last one for the slices of features.
+        let mut budgets = vec![limit; self.partitions as usize + 1];
+        self.cached.retain(|&(tree, node, _), cached| {
+            let budget = match cached.placement {
+                NodePlacement::Whole(partition) => &mut budgets[partition as usize],
+                NodePlacement::ByFeature => &mut budgets[self.partitions as usize],
+            };
+            let is_kept = parents.contains(&(tree, node)) && cached.words <= *budget;
+            *budget -= if is_kept { cached.words } else { 0 };
+            is_kept
+        });
+    }
+
+    /// Returns the cached nodes of a range of features, as tree, node and placement.
+    pub fn list_cached(&self, range: &Range<usize>) -> impl Iterator<Item = (u32, u32, NodePlacement)> {
+        let first = range.start;
+        self.cached.iter().filter(move |(key, _)| key.2 == first).map(|(key, cached)| (key.0, key.1, cached.placement))
+    }
+}
