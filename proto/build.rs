@@ -7,9 +7,12 @@ use std::fmt::Write as _;
 const LARGE: &[&str] = &[
     ".sheaf.v1.BlockValue.value",
     ".sheaf.v1.Compute.message",
+    ".sheaf.v1.Compute.routing",
     ".sheaf.v1.FetchChaptersResponse.chapters",
     ".sheaf.v1.FetchDocumentResponse.document",
     ".sheaf.v1.FetchMessageResponse.message",
+    ".sheaf.v1.Reduce.request",
+    ".sheaf.v1.RelayPieceResponse.piece",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

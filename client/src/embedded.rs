@@ -94,6 +94,7 @@ impl Embedded {
             worker_timeout: Duration::from_secs(10),
             running_jobs: options.running_jobs,
             speculation: options.speculation,
+            reduce_scatter: Default::default(),
             namespace_weights: Default::default(),
             namespace_limits: Default::default(),
             admin: None,

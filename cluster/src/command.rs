@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use crate::coverage::Block;
 use crate::durable::FailKind;
+use crate::exchange::{ExchangeCommand, ExchangeMessage};
 use crate::id::{JobId, Stage, Step, Token, WorkerId};
 use crate::note::Note;
 
@@ -45,8 +46,8 @@ pub enum Command {
         /// Shards to get ready, ascending, disjoint; empty if there is nothing to wait for.
         prepare: Vec<Range<u32>>,
     },
-    /// Ask the worker for the partials of these shards for this step, as complete dyadic blocks under
-    /// this token. Each order stands by itself: a later one for the same step adds to the earlier ones.
+    /// Ask the worker for the partials of these shards for this step, as complete dyadic blocks (or one
+    /// integer sum per range) under this token. Each order stands by itself: a later one for the same step adds to the earlier ones.
     /// When a shard fails the worker reports it and still sends the blocks of the others.
     Compute {
         /// To whom.
@@ -89,6 +90,30 @@ pub enum Command {
         /// Why.
         reason: String,
     },
+    /// [`Command::Accept`] for an integer sum.
+    AcceptSum {
+        /// The stage.
+        stage: Stage,
+        /// The step.
+        step: Step,
+        /// The shards that it covers.
+        range: Range<u32>,
+    },
+    /// [`Command::Refuse`] for an integer sum.
+    RefuseSum {
+        /// The sender.
+        worker: WorkerId,
+        /// The stage.
+        stage: Stage,
+        /// The step.
+        step: Step,
+        /// The shards that it covers.
+        range: Range<u32>,
+        /// The reason.
+        reason: String,
+    },
+    /// A command of a reduce-scatter step.
+    Exchange(ExchangeMessage<ExchangeCommand>),
     /// Every shard is in, exactly once: merge to the root and update.
     CompleteStep {
         /// Which stage.

@@ -6,21 +6,22 @@
 
 mod aside;
 mod losing;
+mod partials;
 mod view;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use aside::Aside;
+use partials::PartialShards;
 use serde::{Deserialize, Serialize};
 
 use crate::command::Command;
-use crate::coverage::Block;
 use crate::durable::FailKind;
 use crate::event::Event;
 use crate::id::{JobId, Millis, Stage, Step, Term, Token, WorkerId};
 use crate::job::{Jobs, Shares, Ticket};
-use crate::lease::{Refusal, StepRun, Tokens, Verdict};
+use crate::lease::Tokens;
 use crate::membership::Workers;
 use crate::pace::{Judgement, first_chance};
 use crate::placement::Memory;
@@ -136,6 +137,7 @@ impl Engine {
         self.under_way = self.stages.values().filter(|run| run.is_under_way()).count() as u32;
         let mut out = Vec::new();
         self.take(event, &mut out);
+        self.advance_exchanges(&mut out);
         self.serve_suspects(&mut out);
         out
     }
@@ -168,8 +170,12 @@ impl Engine {
             Event::StepReady { stage, step } => self.begin(&stage, step, out),
             Event::Prepared { worker, stage, token } => self.prepared(worker, &stage, token, out),
             Event::BlockArrived { worker, stage, step, token, block, digest } => {
-                self.block(Sender { worker, stage, token }, step, block, digest, out);
+                self.judge_partial(Sender { worker, stage, token }, step, PartialShards::Block(block), digest, out);
             }
+            Event::SumArrived { worker, stage, step, token, range, digest } => {
+                self.judge_partial(Sender { worker, stage, token }, step, PartialShards::Sum(range), digest, out);
+            }
+            Event::Exchange(message) => self.handle_exchange(message, out),
             Event::ShardFailed { worker, stage, token, shard, retry, own, message } => {
                 let from = Sender { worker, stage, token };
                 if !(own && self.workers.touch(worker, self.now) && self.set_aside(&from, shard, &message, out)) {
@@ -229,11 +235,11 @@ impl Engine {
         self.finish_drains(out);
     }
 
-    /// Lets those go that are leaving and owe nothing.
+    /// Releases the draining workers that owe no shards and hold no partials.
     fn finish_drains(&mut self, out: &mut Vec<Command>) {
         let leaving: Vec<WorkerId> = self.workers.draining().iter().copied().collect();
         for worker in leaving {
-            if self.owed(worker) == 0 {
+            if self.owed(worker) == 0 && !self.stages.values().any(|run| run.needs_holder(worker)) {
                 out.push(Command::DrainDone { worker });
                 self.withdraw(worker, None, out);
             }
@@ -299,52 +305,6 @@ impl Engine {
         }
         if let Some(run) = self.stages.get_mut(stage) {
             run.prepared(worker, token, context!(self, out));
-        }
-    }
-
-    fn block(&mut self, from: Sender, step: Step, block: Block, digest: u64, out: &mut Vec<Command>) {
-        let Sender { worker, stage, token } = from;
-        if !self.workers.touch(worker, self.now) {
-            return;
-        }
-        let Some(run) = self.stages.get_mut(&stage) else { return };
-        let term = self.tokens.term();
-        let verdict = match run.step.as_mut() {
-            None => Verdict::Refuse(Refusal::NoStep),
-            Some(now) if now.step != step => Verdict::Refuse(Refusal::OtherStep { current: now.step }),
-            Some(now) => now.judge((worker, token), term, block, digest, self.now),
-        };
-        match verdict {
-            Verdict::Accept => {
-                let complete = run.step.as_ref().is_some_and(StepRun::is_complete);
-                out.push(Command::Accept { stage: stage.clone(), step, block });
-                if complete {
-                    let judged = run.finished(context!(self, &mut *out));
-                    out.push(Command::CompleteStep { stage: stage.clone(), step });
-                    self.judge(&stage, judged, out);
-                }
-                if !self.workers.draining().is_empty() {
-                    self.finish_drains(out);
-                }
-            }
-            Verdict::Refuse(refusal) => {
-                out.push(Command::Refuse { worker, stage, step, block, reason: refusal.to_string() });
-            }
-            Verdict::Tangled(missing) => {
-                let reason = Refusal::Covered.to_string();
-                out.push(Command::Refuse { worker, stage, step, block, reason });
-                run.again(missing, None, context!(self, &mut *out));
-                self.finish_drains(out);
-            }
-            Verdict::Nondeterministic(shards) => {
-                let message = format!(
-                    "nondeterministic partial: shards {}..{} of {} step {step} gave two results, the last on worker {worker}",
-                    shards.start,
-                    shards.end,
-                    run.name()
-                );
-                self.fail(&stage.job, FailKind::Internal, message, out);
-            }
         }
     }
 

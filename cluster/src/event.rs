@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::coverage::Block;
+use crate::exchange::{ExchangeEvent, ExchangeMessage};
 use crate::id::{JobId, Millis, Stage, Step, Token, WorkerId};
 use crate::stage::StagePlan;
 
@@ -95,6 +96,23 @@ pub enum Event {
         /// Hash of its bytes.
         digest: u64,
     },
+    /// The same for an integer sum, which may cover any range of shards. It is answered by `AcceptSum` or `RefuseSum`.
+    SumArrived {
+        /// The sender.
+        worker: WorkerId,
+        /// The stage.
+        stage: Stage,
+        /// The step.
+        step: Step,
+        /// The token of the `Compute` that it answers.
+        token: Token,
+        /// The shards that it covers.
+        range: Range<u32>,
+        /// The hash of its bytes.
+        digest: u64,
+    },
+    /// An event of a reduce-scatter step.
+    Exchange(ExchangeMessage<ExchangeEvent>),
     /// A worker could not compute a shard.
     ShardFailed {
         /// Who.

@@ -270,14 +270,19 @@ impl StepRun {
 
     /// Judges a block; one that is accepted is covered from now on.
     pub fn judge(&mut self, from: (WorkerId, Token), term: Term, block: Block, digest: u64, now: Millis) -> Verdict {
+        let range = if block.fits(self.shards) { block.range(self.shards) } else { 0..0 };
+        self.judge_range(from, term, range, digest, now)
+    }
+
+    /// Judges the partial of any range of shards.
+    pub fn judge_range(&mut self, from: (WorkerId, Token), term: Term, range: Range<u32>, digest: u64, now: Millis) -> Verdict {
         let (worker, token) = from;
         if token.term != term {
             return Verdict::Refuse(Refusal::OtherTerm { current: term });
         }
-        if !block.fits(self.shards) {
+        if range.is_empty() || range.end > self.shards {
             return Verdict::Refuse(Refusal::NoSuchBlock { shards: self.shards });
         }
-        let range = block.range(self.shards);
         // Compared whatever the token: a late copy is a free test of the promise.
         match self.coverage.check(range.clone(), digest) {
             Insert::Repeated => return Verdict::Refuse(Refusal::Repeated),

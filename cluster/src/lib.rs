@@ -15,6 +15,7 @@ pub mod coverage;
 pub mod durable;
 pub mod engine;
 pub mod event;
+pub mod exchange;
 pub mod id;
 pub mod job;
 pub mod lease;

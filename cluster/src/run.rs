@@ -9,6 +9,7 @@
 //!
 //! Leases stay as they are from step to step unless who takes part, or how fast, has changed.
 
+mod exchanging;
 mod joining;
 mod spreading;
 mod straggling;
@@ -16,6 +17,7 @@ mod straggling;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use self::exchanging::ExchangeRun;
 use crate::command::Command;
 use crate::engine::Options;
 use crate::id::{Millis, Stage, Step, Token, WorkerId};
@@ -78,6 +80,10 @@ pub(crate) struct StageRun {
     window: Window,
     usual: Option<Millis>,
     pub step: Option<StepRun>,
+    /// Present during a reduce-scatter step.
+    exchange: Option<ExchangeRun>,
+    /// The workers that held partials in the last such step.
+    last_holders: Vec<WorkerId>,
 }
 
 impl StageRun {
@@ -102,6 +108,8 @@ impl StageRun {
             window: Window::default(),
             usual: None,
             step: None,
+            exchange: None,
+            last_holders: Vec::new(),
         }
     }
 
@@ -116,7 +124,7 @@ impl StageRun {
 
     /// Whether a step has begun and is not complete.
     pub fn is_under_way(&self) -> bool {
-        self.step.as_ref().is_some_and(|step| !step.is_complete())
+        self.exchange.is_some() || self.step.as_ref().is_some_and(|step| !step.is_complete())
     }
 
     /// What a step took most workers the last time.
@@ -183,6 +191,7 @@ impl StageRun {
     /// A worker is gone; `None` if it had no part in the stage.
     pub fn remove(&mut self, worker: WorkerId) -> Option<Lost> {
         self.members.remove(&worker)?;
+        self.lose_holder(worker);
         self.stale = true;
         self.promised.retain(|_, owner| *owner != worker);
         Some(self.step.as_mut().map(|step| step.revoke(worker)).unwrap_or_default())
@@ -212,7 +221,7 @@ impl StageRun {
 
     /// Begins a step, unless one is under way or it does not come after the last.
     pub fn begin(&mut self, step: Step, cx: &mut Context) {
-        if self.step.as_ref().is_some_and(|last| !last.is_complete() || last.step >= step) {
+        if self.is_under_way() || self.step.as_ref().is_some_and(|last| last.step >= step) {
             return;
         }
         (self.cold, self.late, self.helped) = Default::default();

@@ -4,6 +4,7 @@ mod clockwork;
 mod world;
 
 mod durable;
+mod exchange;
 mod properties;
 mod scale;
 mod times;

@@ -130,6 +130,11 @@ impl Account {
         part.bytes_sent += bytes;
     }
 
+    /// Counts the result of a partition that was accepted from a worker.
+    pub fn count_result(&mut self, worker: u64, bytes: u64) {
+        self.workers.entry(worker).or_default().bytes_sent += bytes;
+    }
+
     /// Workers whose blocks were accepted.
     pub fn contributors(&self) -> usize {
         self.workers.values().filter(|part| part.blocks > 0).count()

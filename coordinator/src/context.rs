@@ -23,6 +23,7 @@ use crate::consensus::{Consensus, ConsensusError};
 use crate::event_loop::LoopHandle;
 use crate::feed::Feeds;
 use crate::machine::Jobs;
+use crate::merge_pool::MergePool;
 use crate::metrics::Metrics;
 
 /// Shared by services and drivers; cheap to clone.
@@ -46,6 +47,8 @@ pub struct Context {
     pub base: String,
     /// The event loop.
     pub events: LoopHandle,
+    /// The threads that merge partials.
+    pub merging: MergePool,
     /// What watchers see.
     pub feeds: Feeds,
     /// What is counted.

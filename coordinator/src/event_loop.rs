@@ -1,21 +1,24 @@
 //! The event loop: the one owner of the engine. Inputs become events, commands are carried out in
 //! order. It never computes and never waits.
 
+mod exchanging;
 mod explaining;
 mod inputs;
 mod watching;
 
-pub use inputs::{Blocks, DriverOrder, Ended, Input, LoopHandle, Opening, Stop, channel};
+pub use exchanging::{KeyedPayload, ReduceScatterMode};
+pub use inputs::{Blocks, DriverOrder, Ended, Input, LoopHandle, Opening, PushedValue, ReadyStep, Stop, ValueLabel, channel};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use sheaf_cluster::coverage::Block;
+use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
 use sheaf_cluster::id::{JobId, Stage, Step, Token, WorkerId};
 use sheaf_cluster::{Command, Engine, Event};
 use sheaf_learn::algorithm::Report;
+use sheaf_learn::program::reduce_scatter::ExchangePlan;
 use sheaf_proto::v1::{self, join_cluster_response::Command as Wire, watch_job_response::Event as Watch};
 use sheaf_records::fault::Fault;
 use tokio::sync::{mpsc, oneshot};
@@ -25,7 +28,7 @@ use crate::account::{Account, StepClock};
 use crate::context::now;
 use crate::crash;
 use crate::feed::Feeds;
-use crate::host::Product;
+use crate::host::{HostOrder, Product};
 use crate::metrics::Metrics;
 
 /// Messages up to this size travel on the control stream.
@@ -39,14 +42,22 @@ struct WorkerEntry {
     commands: mpsc::UnboundedSender<Result<v1::JoinClusterResponse, tonic::Status>>,
     summary: v1::WorkerSummary,
     doings: watching::Doings,
+    /// The address at which other workers reach it, or empty.
+    peer_address: String,
+    /// The size and the highest number of the last list of workers that it was sent.
+    known_peers: Option<(usize, WorkerId)>,
 }
 
 struct StageEntry {
     opening: Opening,
     opened: Instant,
     step: Step,
-    message: Bytes,
-    chapters: Vec<Bytes>,
+    /// The number of load units, which is the most workers that can have shards.
+    units: usize,
+    message: KeyedPayload,
+    chapters: Vec<KeyedPayload>,
+    /// Present during a reduce-scatter step.
+    exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
     clock: Option<StepClock>,
     covered: u64,
     /// Steps that an earlier leader took.
@@ -67,6 +78,7 @@ pub struct EventLoop {
     drivers: Option<mpsc::UnboundedSender<DriverOrder>>,
     next_worker: u64,
     heartbeat: Duration,
+    reduce_scatter: ReduceScatterMode,
     metrics: Metrics,
     /// What the finished stages of jobs cost, by phase.
     finished: BTreeMap<JobId, Vec<(String, Account)>>,
@@ -79,19 +91,22 @@ fn wire_ranges(ranges: Vec<Range<u32>>) -> Vec<v1::ShardRange> {
 }
 
 /// Chapters of `range` as far as one answer takes them; at least one. Nothing if they are not all there.
-fn some_chapters(chapters: &[Bytes], range: Range<u32>) -> Option<Vec<Bytes>> {
-    let wanted = chapters.get(range.start as usize..range.end as usize)?;
-    let mut bytes = 0;
-    let few = wanted.iter().enumerate().take_while(|(i, chapter)| {
-        bytes += chapter.len();
-        *i == 0 || bytes <= CHAPTERS_AT_ONCE
-    });
-    Some(few.map(|(_, chapter)| chapter.clone()).collect())
+fn some_chapters(chapters: &[KeyedPayload], range: Range<u32>, accepts_keys: bool) -> Option<v1::FetchChaptersResponse> {
+    let (mut response, mut bytes) = (v1::FetchChaptersResponse::default(), 0);
+    for chapter in chapters.get(range.start as usize..range.end as usize)? {
+        bytes += chapter.bytes.len();
+        if bytes > CHAPTERS_AT_ONCE && !response.chapters.is_empty() {
+            break;
+        }
+        response.chapters.push(if accepts_keys { chapter.inline_bytes() } else { chapter.bytes.clone() });
+        response.keys.extend(accepts_keys.then(|| chapter.key.clone()));
+    }
+    Some(response)
 }
 
 impl EventLoop {
     /// A loop around an engine.
-    pub fn new(engine: Engine, feeds: Feeds, heartbeat: Duration, metrics: Metrics) -> Self {
+    pub fn new(engine: Engine, feeds: Feeds, heartbeat: Duration, reduce_scatter: ReduceScatterMode, metrics: Metrics) -> Self {
         Self {
             engine,
             feeds,
@@ -100,6 +115,7 @@ impl EventLoop {
             drivers: None,
             next_worker: 1,
             heartbeat,
+            reduce_scatter,
             metrics,
             finished: BTreeMap::new(),
             remembered: VecDeque::new(),
@@ -128,12 +144,7 @@ impl EventLoop {
             Input::Blocks(blocks) => self.blocks(blocks),
             Input::ShardFailed { worker, stage, token, shard, fault } => self.shard_failed(worker, stage, token, shard, fault),
             Input::OpenStage(opening) => self.open_stage(*opening),
-            Input::StepReady { stage, step, message, chapters, state, report } => {
-                if let Some(entry) = self.stages.get_mut(&stage) {
-                    entry.chapters.extend(chapters);
-                }
-                self.step_ready(&stage, step, message, state, report);
-            }
+            Input::StepReady(ready) => self.step_ready(*ready),
             Input::StageDone { stage, product, report } => self.stage_done(&stage, product, report),
             Input::StageFailed { stage, fault } => {
                 self.finished(&stage);
@@ -142,11 +153,14 @@ impl EventLoop {
             Input::FetchMessage { stage, step, reply } => {
                 let entry = self.stages.get(&stage).filter(|entry| entry.step == step);
                 // The asker may have gone; its stream tells.
-                let _ = reply.send(entry.map(|entry| entry.message.clone()));
+                let _ = reply.send(entry.map(|entry| entry.message.bytes.clone()));
             }
-            Input::FetchChapters { stage, range, reply } => {
+            Input::FetchChapters { stage, range, accepts_keys, reply } => {
                 // The asker may have gone; its stream tells.
-                let _ = reply.send(self.stages.get(&stage).and_then(|entry| some_chapters(&entry.chapters, range)));
+                let _ = reply.send(self.stages.get(&stage).and_then(|entry| some_chapters(&entry.chapters, range, accepts_keys)));
+            }
+            Input::FetchPayload(key, reply) => {
+                let _ = reply.send(self.find_payload(&key));
             }
             Input::Drivers(drivers) => self.drivers = Some(drivers),
             Input::Workers(reply) => {
@@ -229,7 +243,8 @@ impl EventLoop {
             ..Default::default()
         };
         info!(worker = worker.0, pid, threads, kernels = summary.level, "worker joined");
-        self.workers.insert(worker, WorkerEntry { instance, commands, summary, doings: Default::default() });
+        let (doings, peer_address) = (Default::default(), hello.peer_address);
+        self.workers.insert(worker, WorkerEntry { instance, commands, summary, doings, peer_address, known_peers: None });
         let _ = reply.send(worker);
         let heartbeat_ms = self.heartbeat.as_millis() as u64;
         self.tell(worker, Wire::Welcome(v1::Welcome { worker: worker.0, term: self.engine.term().0, heartbeat_ms }));
@@ -239,10 +254,16 @@ impl EventLoop {
     fn blocks(&mut self, blocks: Blocks) {
         let Blocks { worker, stage, step, token, blocks, spent } = blocks;
         self.spent(worker, &stage, step, &spent);
-        for (block, value) in blocks {
+        for PushedValue { label, value, digest } in blocks {
             self.metrics.received(value.as_ref().map_or(0, Bytes::len) as u64);
-            let digest = xxhash_rust::xxh3::xxh3_64_with_seed(value.as_deref().unwrap_or_default(), u64::from(value.is_some()));
-            let event = Event::BlockArrived { worker, stage: stage.clone(), step, token, block, digest };
+            let stage = stage.clone();
+            let event = match label {
+                ValueLabel::Block(block) => Event::BlockArrived { worker, stage, step, token, block, digest },
+                ValueLabel::Sum(range) => Event::SumArrived { worker, stage, step, token, range, digest },
+                ValueLabel::Partition(partition) => {
+                    Event::Exchange(ExchangeMessage { stage, step, body: ExchangeEvent::Reduced { worker, token, partition } })
+                }
+            };
             self.handle_with(event, &mut Some((worker, value)));
         }
         self.show(&stage, false);
@@ -269,8 +290,11 @@ impl EventLoop {
             opening,
             opened: Instant::now(),
             step: Step(0),
-            message: Bytes::new(),
+            // The engine reports a plan that cannot be cut.
+            units: plan.cuts().map_or(0, |cuts| cuts.len() - 1),
+            message: KeyedPayload::default(),
             chapters: Vec::new(),
+            exchange: None,
             clock: None,
             covered: 0,
             first: taken.step,
@@ -283,23 +307,34 @@ impl EventLoop {
         self.stages.insert(stage.clone(), entry);
         self.handle(Event::StageOpened { stage: stage.clone(), plan });
         if let Some(entry) = self.stages.get(&stage) {
-            entry.opening.host.begin();
+            entry.opening.host.send(HostOrder::Begin(self.create_offer(&stage)));
         }
     }
 
-    fn step_ready(&mut self, stage: &Stage, step: Step, message: Bytes, state: Option<Vec<u8>>, report: Vec<Report>) {
-        self.end_step(stage);
-        let Some(entry) = self.stages.get_mut(stage) else { return };
-        entry.step = step;
-        entry.message = message;
+    fn step_ready(&mut self, ready: ReadyStep) {
+        let ReadyStep { stage, step, completed, message, chapters, exchange, state, report } = ready;
+        self.end_step(&stage);
+        let Some(entry) = self.stages.get_mut(&stage) else { return };
+        let event = match &exchange {
+            None => Event::StepReady { stage: stage.clone(), step },
+            Some(plan) => {
+                let partitions =
+                    plan.tasks.iter().zip(0..).filter(|(task, _)| task.is_some()).map(|(_, partition)| partition).collect();
+                Event::Exchange(ExchangeMessage { stage: stage.clone(), step, body: ExchangeEvent::StepReady { partitions } })
+            }
+        };
+        (entry.step, entry.message, entry.exchange) = (step, message, exchange);
+        entry.chapters.extend(chapters);
         entry.clock = Some(StepClock::begin(Instant::now()));
         entry.covered = 0;
-        if let Some(position) = &entry.opening.position {
-            position.send_if_modified(|position| position.advance(step.0, state, &report));
+        if let Some(report) = report {
+            if let Some(position) = &entry.opening.position {
+                position.send_if_modified(|position| position.advance(completed, state, &report));
+            }
+            self.note_report(&stage, report);
         }
-        self.note_report(stage, report);
-        self.handle(Event::StepReady { stage: stage.clone(), step });
-        if let Some(clock) = self.clock(stage) {
+        self.handle(event);
+        if let Some(clock) = self.clock(&stage) {
             clock.sent(Instant::now());
         }
     }
@@ -352,6 +387,7 @@ impl EventLoop {
             }
             Command::CancelJob { job } => self.order(DriverOrder::Stop(job, Stop::Cancel)),
             Command::OpenStage { worker, stage, token, prepare } => {
+                self.send_peers(worker);
                 let Some(entry) = self.stages.get(&stage) else { return };
                 let (work, prepare) = (entry.opening.work.clone(), wire_ranges(prepare));
                 let (stage, token) = (Some((&stage).into()), Some(token.into()));
@@ -362,17 +398,28 @@ impl EventLoop {
             Command::CloseStage { worker, stage } => {
                 self.tell(worker, Wire::CloseStage(v1::CloseStage { stage: Some((&stage).into()) }))
             }
-            Command::Accept { stage, block, .. } => self.accept(&stage, block, payload.take()),
+            Command::Accept { stage, block, .. } => {
+                let shards = self.stages.get(&stage).map_or(0, |entry| entry.opening.plan.shards);
+                self.accept(&stage, block.range(shards), payload.take());
+            }
+            Command::AcceptSum { stage, range, .. } => self.accept(&stage, range, payload.take()),
+            Command::RefuseSum { worker, stage, step, range, reason } => {
+                *payload = None;
+                self.metrics.refused(&reason);
+                debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?range, reason, "sum refused");
+            }
+            Command::Exchange(message) => self.execute_exchange(message, payload.take()),
             Command::Refuse { worker, stage, step, block, reason } => {
                 *payload = None;
                 self.metrics.refused(&reason);
                 debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?block, reason, "block refused");
             }
             Command::CompleteStep { stage, .. } => {
+                let offer = self.create_offer(&stage);
                 if let Some(entry) = self.stages.get_mut(&stage) {
                     entry.steps += 1;
                     entry.clock.iter_mut().for_each(|clock| clock.complete(Instant::now()));
-                    entry.opening.host.complete();
+                    entry.opening.host.send(HostOrder::Complete(offer));
                 }
             }
             Command::Disconnect { worker, reason } => {
@@ -387,28 +434,42 @@ impl EventLoop {
     }
 
     fn compute(&mut self, worker: WorkerId, stage: &Stage, step: Step, token: Token, ranges: Vec<Range<u32>>) {
+        self.send_peers(worker);
         let Some(entry) = self.stages.get_mut(stage) else { return };
         entry.clock.iter_mut().for_each(|clock| clock.ordered(worker.0, Instant::now()));
-        self.metrics.message_sent(entry.message.len());
-        let fetch = entry.message.len() > INLINE_MESSAGE;
-        let message = if fetch { Bytes::new() } else { entry.message.clone() };
-        let (ranges, chapters) = (wire_ranges(ranges), entry.chapters.len() as u32);
-        let (stage, token) = (Some(stage.into()), Some(token.into()));
-        self.tell(worker, Wire::Compute(v1::Compute { stage, step: step.0, token, ranges, message, fetch, chapters }));
+        // A message with a key is counted piece by piece, as it is fetched.
+        self.metrics.message_sent(entry.message.inline_bytes().len());
+        let fetch = entry.message.bytes.len() > INLINE_MESSAGE;
+        let compute = v1::Compute {
+            stage: Some(stage.into()),
+            step: step.0,
+            token: Some(token.into()),
+            ranges: wire_ranges(ranges),
+            message: if fetch { Bytes::new() } else { entry.message.bytes.clone() },
+            fetch,
+            chapters: entry.chapters.len() as u32,
+            message_key: entry.message.key.clone(),
+            routing: entry.exchange.as_ref().map(|plan| plan.routing.clone()),
+        };
+        // A worker of an earlier release that joins during a reduce-scatter step holds nothing, so the owners fail and the step is
+        // repeated without them.
+        self.tell(worker, Wire::Compute(compute));
         if let Some(entry) = self.workers.get_mut(&worker) {
             entry.summary.steps += 1;
         }
     }
 
-    fn accept(&mut self, stage: &Stage, block: Block, payload: Option<(WorkerId, Option<Bytes>)>) {
+    fn accept(&mut self, stage: &Stage, range: Range<u32>, payload: Option<(WorkerId, Option<Bytes>)>) {
         let (Some(entry), Some((worker, value))) = (self.stages.get_mut(stage), payload) else { return };
         crash::within(&entry.opening.phase);
-        let shards = block.range(entry.opening.plan.shards).len() as u64;
+        let shards = range.len() as u64;
         entry.covered += shards;
         entry.account.accepted(worker.0, shards, value.as_ref().map_or(0, Bytes::len) as u64);
         self.metrics.accepted(shards);
-        let block = sheaf_learn::tree::Block { level: block.level, index: block.index };
-        entry.opening.host.merge(block, value);
+        // In a reduce-scatter step the value is only a digest.
+        if entry.exchange.is_none() {
+            entry.opening.host.send(HostOrder::Merge(range, value));
+        }
         if let Some(worker) = self.workers.get_mut(&worker) {
             worker.summary.blocks += 1;
         }

@@ -1,19 +1,27 @@
-//! The mathematics of one stage, on a thread of its own: merges accepted blocks along the tree and
-//! updates the state when a step is complete. The event loop never computes.
+//! The mathematics of one stage, on a thread of its own: it has the accepted partials merged, and updates the state when a step
+//! is complete. The event loop never computes.
 
+mod fallback;
+mod merging;
+
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc;
 
 use bytes::Bytes;
 use sheaf_cluster::id::{Stage, Step};
 use sheaf_learn::algorithm::{Progress, Report};
-use sheaf_learn::program::{Partial, Program, State, chapters_from};
-use sheaf_learn::tree::{Block, Merger};
+use sheaf_learn::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask};
+use sheaf_learn::program::{Program, State, chapters_from};
 use sheaf_records::fault::Fault;
-use sheaf_records::work::{Work, merge_outputs};
+use sheaf_records::work::Work;
+use tracing::warn;
 
+use self::fallback::ExchangeFallback;
+use self::merging::{MergedValue, StepMerger};
+use crate::context::Context;
 use crate::driver::checkpoint::Due;
-use crate::event_loop::{Input, LoopHandle};
+use crate::event_loop::{Input, KeyedPayload, LoopHandle, ReadyStep};
 
 /// What a stage ends with.
 #[derive(Debug, Clone)]
@@ -38,32 +46,51 @@ pub struct Resume {
 /// Orders to the stage's thread. Dropping it ends the thread.
 #[derive(Debug, Clone)]
 pub struct Host {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<HostOrder>,
 }
 
-enum Order {
-    Begin,
-    Merge(Block, Option<Bytes>),
-    Complete,
+/// An order to a stage's thread. An [`ExchangeOffer`] describes the cluster for the step that follows.
+pub(crate) enum HostOrder {
+    /// The event loop knows the stage, so the first step may be announced.
+    Begin(ExchangeOffer),
+    /// The accepted partial of some shards.
+    Merge(Range<u32>, Option<Bytes>),
+    /// The accepted result of a partition.
+    Gather(u32, Bytes),
+    /// Every partial or result of the step has arrived.
+    Complete(ExchangeOffer),
+    /// The reduce-scatter step was aborted.
+    Repeat(ExchangeOffer),
 }
 
 impl Host {
-    /// Starts the stage's thread. It is silent until [`Host::begin`]. It encodes its state when a checkpoint is `due`.
+    /// Starts the stage's thread. It is silent until it is told to begin. It encodes its state when a checkpoint is `due`.
     pub fn start(
         stage: Stage,
         work: &Work,
         shards: u32,
         resume: Resume,
         due: Option<Arc<Due>>,
-        events: LoopHandle,
+        context: &Context,
     ) -> Result<Self, Fault> {
         let (orders, inbox) = mpsc::channel();
-        let program = match work {
-            Work::Steps { program, .. } => Some(program.build()?),
+        let program: Option<Arc<dyn Program>> = match work {
+            Work::Steps { program, .. } => Some(program.build()?.into()),
             _ => None,
         };
-        let (step, merger) = (resume.step, Merger::new(shards));
-        let mut thread = Thread { stage, program, shards, state: None, chapters: 0, step, merger, due, events };
+        let mut thread = Thread {
+            stage,
+            merger: StepMerger::new(program.clone(), shards, context.merging.clone()),
+            program,
+            state: None,
+            chapters: 0,
+            step: resume.step,
+            repeats: 0,
+            results: None,
+            fallback: ExchangeFallback::default(),
+            due,
+            events: context.events.clone(),
+        };
         let run = move || {
             let work = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));
             let result = std::panic::catch_unwind(work).unwrap_or_else(|_| Err(Fault::internal("the stage's thread panicked")));
@@ -78,46 +105,33 @@ impl Host {
         Ok(Self { orders })
     }
 
-    /// The loop knows the stage: the first message may be announced.
-    pub fn begin(&self) {
+    pub(crate) fn send(&self, order: HostOrder) {
         // A thread that is gone has told the loop why.
-        let _ = self.orders.send(Order::Begin);
+        let _ = self.orders.send(order);
     }
-
-    /// Takes in an accepted block.
-    pub fn merge(&self, block: Block, value: Option<Bytes>) {
-        // A thread that is gone has told the loop why.
-        let _ = self.orders.send(Order::Merge(block, value));
-    }
-
-    /// Every shard is in.
-    pub fn complete(&self) {
-        let _ = self.orders.send(Order::Complete);
-    }
-}
-
-/// What blocks carry, decoded once.
-enum Sum {
-    Partial(Partial),
-    Outputs(Vec<u8>),
 }
 
 struct Thread {
     stage: Stage,
-    program: Option<Box<dyn Program>>,
-    shards: u32,
+    program: Option<Arc<dyn Program>>,
     /// The program's state; absent for tasks, which have none.
     state: Option<State>,
     /// Chapters that were announced.
     chapters: usize,
+    /// The number of completed steps.
     step: u64,
-    merger: Merger<Sum>,
+    /// The number of aborted steps. Workers know each attempt by a step number of its own.
+    repeats: u64,
+    merger: StepMerger,
+    /// The results by partition, during a reduce-scatter step.
+    results: Option<Vec<Option<Bytes>>>,
+    fallback: ExchangeFallback,
     due: Option<Arc<Due>>,
     events: LoopHandle,
 }
 
 impl Thread {
-    fn run(&mut self, resume: Option<Vec<u8>>, inbox: &mpsc::Receiver<Order>) -> Result<(), Fault> {
+    fn run(&mut self, resume: Option<Vec<u8>>, inbox: &mpsc::Receiver<HostOrder>) -> Result<(), Fault> {
         self.state = match (resume, &self.program) {
             (Some(state), Some(program)) => Some(program.load(&state)?),
             (None, Some(program)) => Some(program.start()?),
@@ -125,78 +139,91 @@ impl Thread {
         };
         while let Ok(order) = inbox.recv() {
             match order {
-                Order::Begin => self.announce(Vec::new(), false)?,
-                Order::Merge(block, value) => self.merge(block, value)?,
-                Order::Complete => {
-                    if self.update()? {
+                HostOrder::Begin(offer) => self.announce(offer, None)?,
+                HostOrder::Merge(shards, value) => self.merger.insert(shards, value)?,
+                HostOrder::Gather(partition, result) => {
+                    let slot = self.results.as_mut().and_then(|results| results.get_mut(partition as usize));
+                    *slot.ok_or_else(|| Fault::internal(format!("the step has no partition {partition}")))? = Some(result);
+                }
+                HostOrder::Complete(offer) => {
+                    if self.update(offer)? {
                         return Ok(());
                     }
+                }
+                HostOrder::Repeat(offer) => {
+                    self.repeats += 1;
+                    if let Some(steps) = self.fallback.record_failure() {
+                        warn!(job = %self.stage.job, steps, "reduce-scatter failed twice; the coordinator merges the next steps");
+                    }
+                    self.announce(offer, None)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Says that the step may begin: its message, the chapters that are new with it, and its state if that is to
-    /// be a checkpoint.
-    fn announce(&mut self, report: Vec<Report>, keep: bool) -> Result<(), Fault> {
-        let (mut message, mut chapters, mut state) = (Vec::new(), Vec::new(), None);
-        if let (Some(program), Some(own)) = (self.program.as_deref(), &self.state) {
+    /// Says that the step may begin: its message, the chapters that are new with it, and its state if that is to be a
+    /// checkpoint. There is a `report` if a step has just been completed.
+    fn announce(&mut self, offer: ExchangeOffer, report: Option<Vec<Report>>) -> Result<(), Fault> {
+        let (mut message, mut chapters, mut state, mut plan) = (Vec::new(), Vec::new(), None, None);
+        if let (Some(program), Some(own)) = (self.program.as_deref(), &mut self.state) {
+            if let Some(exchanger) = program.exchanger() {
+                plan = exchanger.plan_step(own, self.fallback.restrict(offer))?;
+            }
             message = program.message(own)?;
             chapters = chapters_from(program, own, self.chapters)?;
-            if keep && self.due.as_ref().is_some_and(|due| due.take()) {
+            if report.is_some() && self.due.as_ref().is_some_and(|due| due.take()) {
                 state = Some(program.save(own)?);
             }
         }
         self.chapters += chapters.len();
-        self.events.send(Input::StepReady {
+        self.results = plan.as_ref().map(|plan| vec![None; plan.tasks.len()]);
+        let add_key =
+            |task: OwnerTask| OwnerTask { request: KeyedPayload::new(task.request), needs_partials: task.needs_partials };
+        let add_keys = |plan: ExchangePlan| ExchangePlan {
+            routing: Bytes::from(plan.routing),
+            tasks: plan.tasks.into_iter().map(|task| task.map(add_key)).collect(),
+        };
+        let can_relay = offer.workers > 0;
+        let broadcast = |bytes: Vec<u8>| if can_relay { KeyedPayload::new(bytes) } else { KeyedPayload::without_key(bytes) };
+        self.events.send(Input::StepReady(Box::new(ReadyStep {
             stage: self.stage.clone(),
-            step: Step(self.step),
-            message: Bytes::from(message),
-            chapters: chapters.into_iter().map(Bytes::from).collect(),
+            step: Step(self.step + self.repeats),
+            completed: self.step,
+            message: broadcast(message),
+            chapters: chapters.into_iter().map(broadcast).collect(),
+            exchange: plan.map(add_keys),
             state,
             report,
-        });
+        })));
         Ok(())
     }
 
-    fn merge(&mut self, block: Block, value: Option<Bytes>) -> Result<(), Fault> {
-        let program = self.program.as_deref();
-        let decode = |bytes: Bytes| match program {
-            Some(program) => program.read(&bytes).map(Sum::Partial).map_err(Fault::from),
-            None => Ok(Sum::Outputs(bytes.into())),
-        };
-        let merge = |left: Sum, right: Sum| match (program, left, right) {
-            (Some(program), Sum::Partial(a), Sum::Partial(b)) => program.merge(a, b).map(Sum::Partial).map_err(Fault::from),
-            (None, Sum::Outputs(a), Sum::Outputs(b)) => merge_outputs(&a, &b).map(Sum::Outputs),
-            _ => Err(Fault::internal("blocks of two kinds met in one stage")),
-        };
-        let value = value.map(decode).transpose()?;
-        self.merger.insert(block, value, merge)
-    }
-
     /// Takes in the total; true when the stage is done.
-    fn update(&mut self) -> Result<bool, Fault> {
-        let merger = std::mem::replace(&mut self.merger, Merger::new(self.shards));
-        let total = merger.total().ok_or_else(|| Fault::internal("a step was called complete before all shards were in"))?;
-        let (Some(program), Some(state)) = (&self.program, &mut self.state) else {
-            let outputs = match total {
-                Some(Sum::Outputs(outputs)) => outputs,
+    fn update(&mut self, offer: ExchangeOffer) -> Result<bool, Fault> {
+        let (Some(program), Some(state)) = (self.program.clone(), &mut self.state) else {
+            let outputs = match self.merger.take_total()? {
+                Some(MergedValue::Outputs(outputs)) => outputs,
                 _ => sheaf_records::work::encode_outputs(&[]),
             };
             let product = Product::Outputs(outputs);
             self.events.send(Input::StageDone { stage: self.stage.clone(), product, report: Vec::new() });
             return Ok(true);
         };
-        let total = match total {
-            Some(Sum::Partial(partial)) => Some(partial),
-            _ => None,
+        let progress = match (self.results.take(), program.exchanger()) {
+            (Some(results), Some(exchanger)) => {
+                exchanger.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>())?
+            }
+            _ => match self.merger.take_total()? {
+                Some(MergedValue::Partial(total)) => program.update(state, Some(total))?,
+                _ => program.update(state, None)?,
+            },
         };
-        let progress = program.update(state, total)?;
         let report = program.report(state)?;
         self.step += 1;
+        self.fallback.record_success();
         if progress == Progress::Continue {
-            self.announce(report, true)?;
+            self.announce(offer, Some(report))?;
             return Ok(false);
         }
         let finished = self.state.take().ok_or_else(|| Fault::internal("a stage finished twice"))?;

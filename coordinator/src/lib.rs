@@ -16,10 +16,12 @@ pub mod health;
 pub mod host;
 pub mod joblog;
 pub mod machine;
+pub mod merge_pool;
 pub mod metrics;
 pub mod server;
 pub mod service;
 pub mod validate;
 
 pub use driver::checkpoint::CHECKPOINT_EVERY;
+pub use event_loop::ReduceScatterMode;
 pub use server::{Coordinator, CoordinatorOptions};

@@ -62,6 +62,8 @@ struct Inner {
     step: Spans,
     step_overhead: Spans,
     block_bytes: Count,
+    partitions: Count,
+    aborted_exchanges: Count,
     message_bytes: Count,
     chapter_bytes: Count,
     document_bytes: Count,
@@ -120,6 +122,8 @@ impl Metrics {
             step: e.spans("step_seconds", "Time of a step, from its message to the next one's"),
             step_overhead: e.spans("step_overhead_seconds", "Time of a step beside the work of its busiest worker"),
             block_bytes: e.count("block_bytes_received", "Bytes of blocks from workers"),
+            partitions: e.count("partitions_reduced", "Partitions of reduce-scatter steps whose results were accepted"),
+            aborted_exchanges: e.count("reduce_scatter_aborts", "Reduce-scatter steps that failed and were computed again"),
             message_bytes: e.count("message_bytes_sent", "Bytes of step messages to workers"),
             chapter_bytes: e.count("chapter_bytes_sent", "Bytes of chapters to workers: what stays as it is for all later steps"),
             document_bytes: e.count("document_bytes_sent", "Bytes of work documents to workers"),
@@ -198,6 +202,16 @@ impl Metrics {
     pub fn accepted(&self, shards: u64) {
         self.inner.accepted.inc();
         self.inner.shards.inc_by(shards);
+    }
+
+    /// Counts an accepted result of a partition.
+    pub fn partition_reduced(&self) {
+        self.inner.partitions.inc();
+    }
+
+    /// Counts an aborted reduce-scatter step.
+    pub fn exchange_aborted(&self) {
+        self.inner.aborted_exchanges.inc();
     }
 
     /// Blocks taken in so far.
@@ -298,8 +312,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::FailJob { .. } | Command::CancelJob { .. } => "stop_job",
         Command::OpenStage { .. } => "open_stage",
         Command::Compute { .. } => "compute",
-        Command::Accept { .. } => "accept",
-        Command::Refuse { .. } => "refuse",
+        Command::Accept { .. } | Command::AcceptSum { .. } => "accept",
+        Command::Refuse { .. } | Command::RefuseSum { .. } => "refuse",
         Command::CompleteStep { .. } => "complete_step",
         Command::Note(_) => "note",
         Command::Disconnect { .. } | Command::DrainDone { .. } => "dismiss",

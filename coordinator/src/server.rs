@@ -37,13 +37,15 @@ use tracing::{debug, error};
 
 use crate::admin::CoordinatorPages;
 use crate::board::Board;
+use crate::consensus::executor::RaftExecutor;
 use crate::consensus::{Consensus, ConsensusOptions};
 use crate::context::{Context, now};
 use crate::duty::{self, DutyOptions, Triggers};
-use crate::event_loop::{EventLoop, Input, channel};
+use crate::event_loop::{EventLoop, Input, ReduceScatterMode, channel};
 use crate::feed::Feeds;
 use crate::health::Health;
 use crate::machine::Jobs as Machine;
+use crate::merge_pool::MergePool;
 use crate::metrics::Metrics;
 use crate::service::nodes::Nodes;
 use crate::service::pieces::Pieces;
@@ -76,6 +78,8 @@ pub struct CoordinatorOptions {
     pub running_jobs: usize,
     /// Whether late workers get help and slow ones less to do.
     pub speculation: bool,
+    /// When workers exchange partials among themselves.
+    pub reduce_scatter: ReduceScatterMode,
     /// Shares of namespaces in the running jobs, relative to each other; 1 for those that are not named.
     pub namespace_weights: BTreeMap<String, u32>,
     /// Jobs of a namespace that run at the same time; no limit of its own for those that are not named.
@@ -104,6 +108,7 @@ pub struct Coordinator {
     failure: watch::Receiver<Option<String>>,
     server: JoinHandle<()>,
     tasks: [AbortHandle; 2],
+    _raft: RaftExecutor,
 }
 
 impl Coordinator {
@@ -121,7 +126,8 @@ impl Coordinator {
         let stores = Stores::new(options.stores.clone())?;
         stores.check_conditions(&options.store).await?;
         let log = ConsensusOptions { dir: options.state.clone(), node_id: 1, rank: 0, snapshot_after: 1000 };
-        let log: Consensus<Machine> = Consensus::open(log).await.context("open the durable log")?;
+        let raft = RaftExecutor::start().context("start the thread of the durable log")?;
+        let log: Consensus<Machine> = raft.run(Consensus::open(log)).await?.context("open the durable log")?;
         if options.state_is_scratch {
             log.make_scratch();
         }
@@ -145,6 +151,7 @@ impl Coordinator {
             plans: Default::default(),
             base,
             events,
+            merging: MergePool::start().context("start the threads that merge partials")?,
             feeds: feeds.clone(),
             metrics,
             checkpoint_every,
@@ -178,7 +185,7 @@ impl Coordinator {
             }
         });
         let admin_address = admin.as_ref().map(|admin| admin.address);
-        Ok(Self { address, admin: admin_address, health, _admin: admin, context, stop, failure, server, tasks })
+        Ok(Self { address, admin: admin_address, health, _admin: admin, context, stop, failure, server, tasks, _raft: raft })
     }
 
     /// Resolves with the reason when the coordinator cannot go on by itself, as with a full disk under its
@@ -251,7 +258,8 @@ async fn lead(
         }
     }
     let heartbeat = options.worker_timeout / 10;
-    let event_loop = tokio::spawn(EventLoop::new(engine, feeds, heartbeat, context.metrics.clone()).run(inbox));
+    let event_loop =
+        tokio::spawn(EventLoop::new(engine, feeds, heartbeat, options.reduce_scatter, context.metrics.clone()).run(inbox));
     let (context, supervised) = (context.clone(), driver::supervise(context.clone(), inbox_of_drivers));
     let duty = options.duty.clone();
     let drivers = tokio::spawn(async move {

@@ -4,7 +4,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `connect/dial.rs` | one connection: resolve, connect, TLS, and a first word from the other side |
-//! | `connect/peers.rs` | connections to workers, for rows of queries |
+//! | `connect/peers.rs` | connections to workers, for shuffle data and partials |
 //! | `connect/wire.rs` | the stream under a connection of either side, plain or encrypted |
 
 mod dial;
@@ -140,6 +140,18 @@ pub async fn connect(target: &Target) -> Result<Channel, ConnectError> {
 /// The same for a worker, which notices sooner that it is cut off.
 pub async fn connect_worker(target: &Target) -> Result<Channel, ConnectError> {
     connect_within(target, WORKER_TIMEOUT).await
+}
+
+/// Opens a worker's second connection to its coordinator, which carries all large data, so that heartbeats never wait behind it.
+/// The first connection renews the certificate.
+pub async fn connect_worker_data(target: &Target) -> Result<Channel, ConnectError> {
+    match &target.trust {
+        Trust::Secret(_) => connect(target).await,
+        Trust::Tls(files) => Ok(InterceptedService::new(
+            open(dial::Dialer::tls(&target.address, files)?, KEEP_ALIVE_TIMEOUT).await?,
+            Proof::default(),
+        )),
+    }
 }
 
 async fn connect_within(target: &Target, patience: Duration) -> Result<Channel, ConnectError> {

@@ -3,6 +3,7 @@
 
 pub mod admin;
 pub mod auth;
+pub mod broadcast;
 pub mod connect;
 pub mod listen;
 pub mod memory;

@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use sheaf_tests::matrix::{Case, Figures, coordinator, network, requests, storage, workers};
+use sheaf_tests::matrix::{Case, Figures, coordinator, exchange, network, requests, storage, workers};
 
 type Row = fn(&Case) -> Figures;
 
@@ -59,6 +59,16 @@ fn row_5_a_worker_stopped_and_continued() {
 #[test]
 fn row_10_a_worker_asked_to_leave() {
     short(workers::asked_to_leave);
+}
+
+#[test]
+fn an_owner_killed_in_mid_step() {
+    short(exchange::owner_killed);
+}
+
+#[test]
+fn a_worker_that_others_cannot_reach() {
+    short(exchange::peer_unreachable);
 }
 
 #[test]

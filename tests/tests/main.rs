@@ -26,6 +26,7 @@ mod python_package;
 mod query_regressions;
 mod random_queries;
 mod reading;
+mod reduce_scatter;
 mod references;
 mod same_bits;
 mod sections;

@@ -12,12 +12,14 @@ use sheaf_proto::convert::{StageOf, TokenOf};
 use sheaf_proto::v1::{self, join_cluster_request::Report, join_cluster_response::Command};
 use sheaf_records::fault::{Fault, Kind};
 use sheaf_records::work::Work;
+use sheaf_runtime::connect::Trust;
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, Span, debug, error_span, warn};
 
+use crate::exchange::{HeldPartials, WorkerExchange};
 use crate::fetch;
-use crate::push::{Address, push};
+use crate::push::{Address, push, push_result};
 use crate::session::{Client, report};
 use crate::stage::{Bench, ShardFault, StageRunner, nanos};
 use crate::steps::Told;
@@ -28,12 +30,16 @@ pub(crate) struct Agent {
     client: Client,
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     bench: Bench,
+    exchange: Arc<WorkerExchange>,
     stages: BTreeMap<Stage, Arc<OpenStage>>,
 }
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        std::mem::take(&mut self.stages).into_values().for_each(|opened| opened.close());
+        for (stage, opened) in std::mem::take(&mut self.stages) {
+            self.exchange.close_stage(&stage);
+            opened.close();
+        }
     }
 }
 
@@ -44,9 +50,21 @@ struct OpenStage {
     closed: tokio_util::sync::CancellationToken,
     /// The latest step that something was asked for.
     newest: watch::Sender<u64>,
+    held: Arc<HeldPartials>,
 }
 
 impl OpenStage {
+    /// Runs the work of a step until it is done, the stage is closed, or a later step begins.
+    async fn run_step(&self, step: u64, work: impl Future<Output = ()>) {
+        let mut newest = self.newest.subscribe();
+        tokio::select! {
+            () = work => {}
+            () = self.closed.cancelled() => {}
+            // Others were quicker and the stage went on: nobody wants this answer any more.
+            _ = newest.wait_for(|newest| *newest > step) => debug!(step, "step given up: the stage went on without it"),
+        }
+    }
+
     /// Breaks off what is under way and forgets what was kept per shard.
     fn close(&self) {
         self.closed.cancel();
@@ -64,13 +82,22 @@ struct Request {
     ranges: Vec<Range<u32>>,
     message: Bytes,
     fetch: bool,
+    message_key: String,
+    routing: Option<Bytes>,
     chapters: u32,
 }
 
 impl Agent {
     /// An agent under the number that the coordinator gave it.
-    pub(crate) fn new(worker: u64, client: Client, reports: mpsc::Sender<v1::JoinClusterRequest>, bench: Bench) -> Self {
-        Self { worker, client, reports, bench, stages: BTreeMap::new() }
+    pub(crate) fn new(
+        worker: u64,
+        client: Client,
+        reports: mpsc::Sender<v1::JoinClusterRequest>,
+        bench: Bench,
+        trust: Trust,
+    ) -> Self {
+        let exchange = bench.exchange.begin(worker, client.clone(), trust);
+        Self { worker, client, reports, bench, exchange, stages: BTreeMap::new() }
     }
 
     /// Carries out a command.
@@ -81,7 +108,13 @@ impl Agent {
                 let TokenOf(token) = open.token.try_into()?;
                 let fresh = || {
                     let (runner, closed, newest) = (OnceCell::new(), Default::default(), watch::Sender::new(0));
-                    Arc::new(OpenStage { work: open.work.clone(), runner, closed, newest })
+                    Arc::new(OpenStage {
+                        work: open.work.clone(),
+                        runner,
+                        closed,
+                        newest,
+                        held: self.exchange.open_stage(&stage),
+                    })
                 };
                 let opened = Arc::clone(self.stages.entry(stage.clone()).or_insert_with(fresh));
                 let ranges = open.prepare.iter().map(|r| r.start..r.end).collect();
@@ -91,8 +124,8 @@ impl Agent {
                 let StageOf(stage) = compute.stage.try_into()?;
                 let TokenOf(token) = compute.token.try_into()?;
                 let ranges = compute.ranges.iter().map(|r| r.start..r.end).collect();
-                let v1::Compute { step, message, fetch, chapters, .. } = compute;
-                let request = Request { stage, step, token, ranges, message, fetch, chapters };
+                let v1::Compute { step, message, fetch, message_key, routing, chapters, .. } = compute;
+                let request = Request { stage, step, token, ranges, message, fetch, message_key, routing, chapters };
                 match self.stages.get(&request.stage) {
                     Some(opened) => {
                         opened.newest.send_if_modified(|newest| {
@@ -100,6 +133,7 @@ impl Agent {
                             *newest = request.step.max(*newest);
                             newer
                         });
+                        opened.held.advance_to(step);
                         self.spawn_compute(request, Arc::clone(opened));
                     }
                     None => anyhow::bail!("the coordinator asked for stage {} before opening it", request.stage),
@@ -107,9 +141,22 @@ impl Agent {
             }
             Command::CloseStage(close) => {
                 let StageOf(stage) = close.stage.try_into()?;
+                self.exchange.close_stage(&stage);
                 if let Some(opened) = self.stages.remove(&stage) {
                     opened.close();
                 }
+            }
+            Command::Peers(list) => self.exchange.peers.replace(list.peers),
+            Command::Reduce(order) => {
+                let StageOf(stage) = order.stage.clone().try_into()?;
+                let TokenOf(token) = order.token.try_into()?;
+                let Some(opened) = self.stages.get(&stage).cloned() else {
+                    anyhow::bail!("the coordinator asked for stage {stage} before opening it");
+                };
+                let (hand, span) = (self.hand(), stage_span(self.worker, &stage));
+                let address = Address { worker: self.worker, stage, step: order.step, token };
+                let work = async move { opened.run_step(address.step, hand.reduce(&address, &order, &opened)).await };
+                self.bench.network.spawn(work.instrument(span));
             }
             Command::Welcome(_) | Command::Leave(_) => anyhow::bail!("a welcome or leave arrived twice"),
         }
@@ -127,28 +174,19 @@ impl Agent {
                 Err(failed) => hand.fail(&stage, token, failed).await,
             }
         });
-        tokio::spawn(work.instrument(span));
+        self.bench.network.spawn(work.instrument(span));
     }
 
     fn spawn_compute(&self, request: Request, opened: Arc<OpenStage>) {
         let hand = self.hand();
         let span = stage_span(self.worker, &request.stage);
-        let work = async move {
-            let closed = opened.closed.clone();
-            let step = request.step;
-            let mut newest = opened.newest.subscribe();
-            tokio::select! {
-                () = hand.compute(request, &opened) => {}
-                () = closed.cancelled() => {}
-                // Others were quicker and the stage went on: nobody wants this answer any more.
-                _ = newest.wait_for(|newest| *newest > step) => debug!(step, "step given up: the stage went on without it"),
-            }
-        };
-        tokio::spawn(work.instrument(span));
+        let work = async move { opened.run_step(request.step, hand.compute(request, &opened)).await };
+        self.bench.network.spawn(work.instrument(span));
     }
 
     fn hand(&self) -> Hand {
-        Hand { worker: self.worker, client: self.client.clone(), reports: self.reports.clone(), bench: self.bench.clone() }
+        let (client, reports, exchange) = (self.client.clone(), self.reports.clone(), Arc::clone(&self.exchange));
+        Hand { worker: self.worker, client, reports, bench: self.bench.clone(), exchange }
     }
 }
 
@@ -163,14 +201,32 @@ struct Hand {
     client: Client,
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     bench: Bench,
+    exchange: Arc<WorkerExchange>,
 }
 
 impl Hand {
+    /// Reduces a partition and sends its result, or reports why that failed.
+    async fn reduce(mut self, address: &Address, order: &v1::Reduce, opened: &OpenStage) {
+        let Err(fault) = self.send_reduced(address, order, opened).await else { return };
+        debug!(step = order.step, partition = order.partition, error = %fault, "a partition could not be reduced");
+        let failed =
+            v1::ReduceFailed { stage: order.stage.clone(), step: order.step, token: order.token, message: fault.message };
+        self.tell(Report::ReduceFailed(failed)).await;
+    }
+
+    async fn send_reduced(&mut self, address: &Address, order: &v1::Reduce, opened: &OpenStage) -> Result<(), Fault> {
+        let steps =
+            self.runner(opened).await?.find_steps().ok_or_else(|| Fault::internal("a stage of tasks has no partitions"))?;
+        let result = self.exchange.reduce(order, steps, &opened.held, &self.bench).await?;
+        let pushed = push_result(&mut self.client, address, order.partition, result, &self.bench).await;
+        pushed.map_err(|status| lost("send the result", &status))
+    }
+
     async fn compute(mut self, request: Request, opened: &OpenStage) {
         let (stage, token, ranges) = (request.stage.clone(), request.token, request.ranges.clone());
         let first = ranges.first().map_or(0, |r| r.start);
         let result = match self.runner(opened).await {
-            Ok(runner) => self.answer(request, runner).await,
+            Ok(runner) => self.answer(request, runner, &opened.held).await,
             Err(fault) => Err(ShardFault { shard: first, fault: fault.context("open the stage") }),
         };
         let Err(failed) = result else { return };
@@ -206,33 +262,46 @@ impl Hand {
             if from >= to {
                 break;
             }
-            let fetch = v1::FetchChaptersRequest { stage: Some((&request.stage).into()), from, to };
+            let fetch = v1::FetchChaptersRequest { stage: Some((&request.stage).into()), from, to, accepts_keys: true };
             let answer = self.client.fetch_chapters(fetch).await.map_err(|s| lost("fetch chapters", &s))?.into_inner();
             if answer.chapters.is_empty() {
                 return Err(retryable(format!("fetch chapters: the coordinator sent none from {from} to {to}")));
             }
-            fetched.extend(answer.chapters);
+            for (index, chapter) in answer.chapters.into_iter().enumerate() {
+                fetched.push(match answer.keys.get(index).filter(|key| !key.is_empty()) {
+                    Some(key) => self.fetch_broadcast(key).await.map_err(|s| lost("fetch a chapter", &s))?,
+                    None => chapter,
+                });
+            }
         }
         let mut message = std::mem::take(&mut request.message);
         if request.fetch {
-            let fetched = fetch::message(&self.client, &request.stage, request.step, self.bench.piece_bytes()).await;
+            let fetched = match request.message_key.as_str() {
+                "" => fetch::message(&self.client, &request.stage, request.step, self.bench.piece_bytes()).await,
+                key => self.fetch_broadcast(key).await,
+            };
             message = fetched.map_err(|s| lost("fetch the step's message", &s))?;
         }
-        Ok(Told { message, chapters: request.chapters, first, fetched })
+        Ok(Told { message, chapters: request.chapters, first, fetched, routing: request.routing.take() })
     }
 
-    async fn answer(&mut self, mut request: Request, runner: Arc<StageRunner>) -> Result<(), ShardFault> {
+    async fn fetch_broadcast(&self, key: &str) -> Result<Bytes, tonic::Status> {
+        self.exchange.fetch_broadcast(key, self.bench.piece_bytes()).await
+    }
+
+    async fn answer(&mut self, mut request: Request, runner: Arc<StageRunner>, held: &HeldPartials) -> Result<(), ShardFault> {
         let first = request.ranges.first().map_or(0, |r| r.start);
         let began = Instant::now();
         let told = self.told(&mut request, &runner).await.map_err(|fault| ShardFault { shard: first, fault })?;
         let fetch_ns = if request.fetch || !told.fetched.is_empty() { nanos(began) } else { 0 };
         let ranges = request.ranges;
-        // Not here: this runtime has the heartbeats.
+        // Not here: other workers wait for this runtime to serve them.
         let computing = self.bench.reading.spawn(async move { runner.compute(&ranges, told).await });
         let computed = AbortOnDropHandle::new(computing).await;
         let mut answer =
             computed.map_err(|e| ShardFault { shard: first, fault: retryable(format!("computing broke off: {e}")) })??;
         answer.fetch_ns = fetch_ns;
+        answer.split.drain(..).for_each(|partial| held.insert(request.step, partial, &self.bench.cache));
         self.bench.metrics.answered(&answer);
         debug!(step = request.step, blocks = answer.blocks.len(), "step answered");
         let address = Address { worker: self.worker, stage: request.stage, step: request.step, token: request.token };
@@ -242,11 +311,13 @@ impl Hand {
 
     async fn runner(&self, opened: &OpenStage) -> Result<Arc<StageRunner>, Fault> {
         let open = || async {
-            let document = fetch::document(&self.client, &opened.work, self.bench.piece_bytes()).await;
-            let document = document.map_err(|s| lost("fetch the work document", &s))?;
-            let work: Work =
-                serde_json::from_slice(&document).map_err(|e| Fault::internal(format!("read the work document: {e}")))?;
-            let opening = self.bench.reading.spawn(StageRunner::open(work, self.bench.clone()));
+            let document = self.fetch_broadcast(&opened.work).await.map_err(|s| lost("fetch the work document", &s))?;
+            let bench = self.bench.clone();
+            let opening = self.bench.reading.spawn(async move {
+                let work: Work =
+                    serde_json::from_slice(&document).map_err(|e| Fault::internal(format!("read the work document: {e}")))?;
+                StageRunner::open(work, bench).await
+            });
             let runner = AbortOnDropHandle::new(opening).await.map_err(|e| retryable(format!("opening broke off: {e}")))??;
             debug!("stage opened");
             Ok(Arc::new(runner))

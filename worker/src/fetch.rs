@@ -3,20 +3,26 @@
 use bytes::{Bytes, BytesMut};
 use sheaf_cluster::id::Stage;
 use sheaf_proto::v1;
-use sheaf_records::canonical::hash_bytes;
+use sheaf_runtime::broadcast::matches_key;
 use tonic::Status;
 
 use crate::session::Client;
 
 /// A document by its hash, in pieces of `most` bytes.
 pub(crate) async fn document(client: &Client, hash: &str, most: usize) -> Result<Bytes, Status> {
-    let document = whole(most, |piece| async move {
-        let request = v1::FetchDocumentRequest { hash: hash.to_owned(), piece: Some(piece) };
-        let answer = client.clone().fetch_document(request).await?.into_inner();
-        Ok((answer.document, answer.size))
-    });
-    let document = document.await?;
-    match hash_bytes(&document) == hash {
+    verify(whole(most, |piece| document_piece(client, hash, piece)).await?, hash)
+}
+
+/// Returns a piece of a document and the size of the whole.
+pub(crate) async fn document_piece(client: &Client, hash: &str, piece: v1::Piece) -> Result<(Bytes, u64), Status> {
+    let request = v1::FetchDocumentRequest { hash: hash.to_owned(), piece: Some(piece) };
+    let answer = client.clone().fetch_document(request).await?.into_inner();
+    Ok((answer.document, answer.size))
+}
+
+/// Checks a document against its hash.
+pub(crate) fn verify(document: Bytes, hash: &str) -> Result<Bytes, Status> {
+    match matches_key(&document, hash) {
         true => Ok(document),
         false => Err(Status::data_loss(format!("document {hash} is damaged: its content has another hash"))),
     }

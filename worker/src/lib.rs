@@ -3,12 +3,13 @@
 
 pub mod agent;
 pub mod cache;
+mod exchange;
 mod fetch;
 mod leaves;
 pub mod life;
 pub mod metrics;
 pub mod parts;
-pub mod push;
+mod push;
 pub mod queries;
 pub mod session;
 mod shard_state;

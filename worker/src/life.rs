@@ -33,6 +33,10 @@ const GOOD_STAY: Duration = Duration::from_secs(2);
 /// While the coordinator is away this often a line says so.
 const REMIND: Duration = Duration::from_secs(10);
 
+/// The stack size of all threads. Decoding and evaluating the deepest accepted SQL expression needs more than the default of
+/// 2 MiB in a debug build. Only the pages that are used take memory.
+const THREAD_STACK_BYTES: usize = 16 << 20;
+
 /// How a worker runs.
 #[derive(Debug, Clone)]
 pub struct WorkerOptions {
@@ -60,7 +64,7 @@ pub struct WorkerOptions {
     pub parent: Option<u32>,
     /// Where metrics and readiness are shown, on loopback; absent: nowhere.
     pub admin: Option<SocketAddr>,
-    /// Where rows of queries are served to other workers; absent: a free port, on loopback where a secret is the trust.
+    /// Where shuffle data and partials are served to other workers; absent: a free port, on loopback where a secret is the trust.
     pub listen: Option<SocketAddr>,
     /// Host by which other workers reach this one; absent: the address on the way to the coordinator.
     pub advertise: Option<String>,
@@ -112,17 +116,21 @@ impl WorkerError {
     }
 }
 
-/// Runs a worker to its end. Control and computing have runtimes of their own.
+/// Runs a worker to its end. Control, data transfer and reading have runtimes of their own.
 pub fn run(options: WorkerOptions) -> anyhow::Result<Ended> {
     if let Some(parent) = options.parent {
         end_with(parent)?;
     }
     options.admin.map(check_address).transpose()?;
     let threads = options.threads.max(1);
-    let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().thread_name("control").build()?;
-    let reading =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().thread_name("reading").build()?;
-    let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).thread_name(|i| format!("compute-{i}")).build()?;
+    let start_runtime = |name: &str, threads: usize| {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(threads).thread_name(name).thread_stack_size(THREAD_STACK_BYTES).enable_all().build()
+    };
+    let (control, reading) = (start_runtime("control", 1)?, start_runtime("reading", threads)?);
+    let network = start_runtime("network", threads.div_ceil(4).min(8))?;
+    let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).stack_size(THREAD_STACK_BYTES);
+    let pool = pool.thread_name(|i| format!("compute-{i}")).build()?;
     let spill = Scratch::new(options.spill.as_deref(), "sheaf-spill-").context("create the spill folder")?;
     let level = match &options.kernel_level {
         Some(name) => Level::named(name)?,
@@ -134,6 +142,8 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<Ended> {
         cache: ShardCache::new(budget.clone(), spill.path()),
         pool: Arc::new(pool),
         reading: reading.handle().clone(),
+        network: network.handle().clone(),
+        exchange: Default::default(),
         threads,
         paranoid: options.paranoid,
         level,
@@ -146,10 +156,11 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<Ended> {
             Some(listen) => Some(Admin::start(listen, Arc::new(pages)).await?),
             None => None,
         };
-        let queries = Queries::start(&options, &bench.cache, &bench.stores, spill.path()).await?;
+        let queries = Queries::start(&options, &bench, spill.path()).await?;
         live(&options, &bench, &queries, shutdown).await
     });
     reading.shutdown_timeout(Duration::from_secs(1));
+    network.shutdown_timeout(Duration::from_secs(1));
     control.shutdown_timeout(Duration::from_secs(1));
     result
 }

@@ -22,6 +22,7 @@ struct Inner {
     joins: Count,
     cache_bytes: Level,
     spilled_bytes: Level,
+    peer_bytes: Count,
     state_written_bytes: Count,
     state_read_bytes: Count,
     state_discards: Count,
@@ -55,6 +56,7 @@ impl Metrics {
             joins: e.count("joins", "Times that the worker joined; each after the first is a reconnection"),
             cache_bytes: e.level("cache_bytes", "Encoded shards in memory"),
             spilled_bytes: e.level("spilled_bytes", "Encoded shards and per-shard state in the spill folder"),
+            peer_bytes: e.count("peer_bytes_sent", "Bytes of partials and relayed broadcasts sent to other workers"),
             state_written_bytes: e.count("state_spill_written_bytes", "Bytes of per-shard state written to the spill folder"),
             state_read_bytes: e.count("state_spill_read_bytes", "Bytes of per-shard state read from the spill folder"),
             state_discards: e.count("state_discards", "Times that the state of a shard was dropped and must be recomputed"),
@@ -108,6 +110,11 @@ impl Metrics {
         self.inner.pushes.inc();
         self.inner.blocks.inc_by(blocks as u64);
         self.inner.pushed_bytes.inc_by(bytes as u64);
+    }
+
+    /// Counts bytes that another worker has fetched.
+    pub(crate) fn sent_to_peer(&self, bytes: usize) {
+        self.inner.peer_bytes.inc_by(bytes as u64);
     }
 
     /// Counts bytes of per-shard state that were written to disk.

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use sheaf_dataflow::stores::Stores;
 use sheaf_proto::v1::follow_queries_response::Signal;
 use sheaf_proto::v1::{FollowQueriesRequest, FollowQueriesResponse, LeaveQueriesRequest};
 use sheaf_query::{ExecutorOptions, Member, QueryExecutor, QueryMemory};
@@ -24,6 +23,7 @@ use tracing::{debug, info, warn};
 use crate::cache::ShardCache;
 use crate::life::WorkerOptions;
 use crate::session::Client;
+use crate::stage::Bench;
 
 /// Pause before a worker that is out of the query engine tries to be in it again.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -39,6 +39,8 @@ static STAY: AtomicU64 = AtomicU64::new(0);
 #[derive(Clone)]
 pub struct Queries {
     executor: QueryExecutor,
+    /// The `HOST:PORT` at which other workers reach this one.
+    pub(crate) address: String,
     threads: u32,
     memory: u64,
     /// The stay under way.
@@ -57,8 +59,8 @@ struct Part {
 
 impl Queries {
     /// Listens for other workers; takes no tasks before [`Queries::take_part`].
-    pub async fn start(options: &WorkerOptions, cache: &ShardCache, stores: &Stores, folder: &Path) -> anyhow::Result<Self> {
-        let trust = &options.join.trust;
+    pub async fn start(options: &WorkerOptions, bench: &Bench, folder: &Path) -> anyhow::Result<Self> {
+        let (trust, cache, stores) = (&options.join.trust, &bench.cache, &bench.stores);
         let listen = match options.listen {
             Some(listen) => listen,
             None => default_listen(&options.join)?,
@@ -89,7 +91,7 @@ impl Queries {
         };
         let peers = Arc::new(ClusterPeers::of_worker(trust.clone()));
         let executor = QueryExecutor::new(executor, peers, Arc::new(Share { cache: cache.clone() }))?;
-        let routes = executor.routes();
+        let routes = executor.routes().add_service(bench.exchange.create_service(bench));
         let serving = async move {
             let served = connect::server().layer(GuardLayer::new(door)).add_routes(routes);
             if let Err(error) = served.serve_with_incoming(accept(listener, tls)).await {
@@ -97,8 +99,12 @@ impl Queries {
             }
         };
         info!(%address, host, "serving rows of queries to other workers");
-        let server = Arc::new(AbortOnDropHandle::new(tokio::spawn(serving)));
-        Ok(Self { executor, threads, memory, stay: Arc::default(), _server: server })
+        let server = Arc::new(AbortOnDropHandle::new(bench.network.spawn(serving)));
+        let address = match host.parse::<IpAddr>() {
+            Ok(ip) => SocketAddr::new(ip, address.port()).to_string(),
+            Err(_) => format!("{host}:{}", address.port()),
+        };
+        Ok(Self { executor, address, threads, memory, stay: Arc::default(), _server: server })
     }
 
     /// Takes part in queries until dropped.

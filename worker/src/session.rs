@@ -8,7 +8,7 @@ use sheaf_learn::kernels::Level;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
 use sheaf_proto::v1::{self, join_cluster_request::Report, join_cluster_response::Command};
-use sheaf_runtime::connect::{Channel, connect_worker};
+use sheaf_runtime::connect::{Channel, ConnectError, connect_worker, connect_worker_data};
 use sheaf_runtime::shutdown::{Asked, Shutdown};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -63,9 +63,9 @@ impl Ending {
 pub(crate) async fn stay(options: &WorkerOptions, bench: &Bench, queries: &Queries, shutdown: &mut Shutdown) -> Ending {
     let mut stopped = shutdown.clone();
     tokio::select! {
-        joined = join(options, bench) => match joined {
-            Ok((client, channel, reports, commands)) => {
-                let stay = Stay { options, bench, queries, client, channel, reports, commands, agent: None, beat: None, part: None, leaving: None };
+        joined = join(options, bench, queries) => match joined {
+            Ok(((client, data), channel, reports, commands)) => {
+                let stay = Stay { options, bench, queries, client, data, channel, reports, commands, agent: None, beat: None, part: None, leaving: None };
                 stay.last(shutdown).await
             }
             Err(ending) => ending,
@@ -75,24 +75,31 @@ pub(crate) async fn stay(options: &WorkerOptions, bench: &Bench, queries: &Queri
     }
 }
 
-type Joined = (Client, Channel, mpsc::Sender<v1::JoinClusterRequest>, Streaming<v1::JoinClusterResponse>);
+type Joined = ((Client, Client), Channel, mpsc::Sender<v1::JoinClusterRequest>, Streaming<v1::JoinClusterResponse>);
 
-async fn join(options: &WorkerOptions, bench: &Bench) -> Result<Joined, Ending> {
+async fn join(options: &WorkerOptions, bench: &Bench, queries: &Queries) -> Result<Joined, Ending> {
     let broken = |why: String| Ending::Broken { why, joined: false };
-    let channel = connect_worker(&options.join).await.map_err(|error| match error.retry() {
+    let classify = |error: ConnectError| match error.retry() {
         true => broken(error.to_string()),
         false => Ending::Refused(WorkerError::Connect(error)),
-    })?;
-    let client = WorkerServiceClient::new(channel.clone())
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    };
+    let channel = connect_worker(&options.join).await.map_err(classify)?;
+    // A connection is served by the runtime that opens it.
+    let target = options.join.clone();
+    let data = AbortOnDropHandle::new(bench.network.spawn(async move { connect_worker_data(&target).await })).await;
+    let data = data.map_err(|error| broken(format!("open the data connection: {error}")))?.map_err(classify)?;
+    let [client, data] = [channel.clone(), data].map(|channel| {
+        WorkerServiceClient::new(channel)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
+    });
     let (reports, outgoing) = mpsc::channel(64);
     reports
-        .send(report(Report::Hello(hello(options, bench.level))))
+        .send(report(Report::Hello(hello(options, bench.level, &queries.address))))
         .await
         .map_err(|_| broken("the stream is gone".to_owned()))?;
     let commands = client.clone().join_cluster(ReceiverStream::new(outgoing)).await.map_err(|status| refused(&status))?;
-    Ok((client, channel, reports, commands.into_inner()))
+    Ok(((client, data), channel, reports, commands.into_inner()))
 }
 
 /// What the coordinator's answer to a hello means.
@@ -105,7 +112,7 @@ fn refused(status: &Status) -> Ending {
     }
 }
 
-fn hello(options: &WorkerOptions, level: Level) -> v1::Hello {
+fn hello(options: &WorkerOptions, level: Level, peer_address: &str) -> v1::Hello {
     v1::Hello {
         build: env!("CARGO_PKG_VERSION").to_owned(),
         kernels: sheaf_learn::kernels::self_test_at(level),
@@ -115,6 +122,7 @@ fn hello(options: &WorkerOptions, level: Level) -> v1::Hello {
         level: level.name().to_owned(),
         name: options.name.clone(),
         instance: *INSTANCE,
+        peer_address: peer_address.to_owned(),
     }
 }
 
@@ -129,6 +137,8 @@ struct Stay<'a> {
     bench: &'a Bench,
     queries: &'a Queries,
     client: Client,
+    /// A second connection, for partials and broadcasts.
+    data: Client,
     channel: Channel,
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     commands: Streaming<v1::JoinClusterResponse>,
@@ -223,7 +233,8 @@ impl Stay<'_> {
         self.beat = Some(AbortOnDropHandle::new(tokio::spawn(beat)));
         let part = self.queries.clone().take_part(*INSTANCE, welcome.worker, self.client.clone(), self.channel.clone());
         self.part = Some(AbortOnDropHandle::new(tokio::spawn(part)));
-        self.agent = Some(Agent::new(welcome.worker, self.client.clone(), self.reports.clone(), self.bench.clone()));
+        let trust = self.options.join.trust.clone();
+        self.agent = Some(Agent::new(welcome.worker, self.data.clone(), self.reports.clone(), self.bench.clone(), trust));
     }
 
     fn broken(&self, why: impl Into<String>) -> Ending {

@@ -25,6 +25,7 @@ use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cache::ShardCache;
+use crate::exchange::{ExchangeEndpoint, SplitPartial};
 use crate::metrics::Metrics;
 use crate::parts::take_apart;
 use crate::steps::{Encoder, Steps, Told};
@@ -40,6 +41,10 @@ pub struct Bench {
     pub pool: Arc<rayon::ThreadPool>,
     /// Runs reading and encoding.
     pub reading: tokio::runtime::Handle,
+    /// Runs the data connections to the coordinator and to other workers.
+    pub network: tokio::runtime::Handle,
+    /// The partials and broadcasts that other workers may fetch.
+    pub exchange: ExchangeEndpoint,
     /// Threads to read and compute with.
     pub threads: usize,
     /// Computes every partial twice, from an emptied cache and local, and fails if a bit differs.
@@ -55,6 +60,11 @@ impl Bench {
     pub fn piece_bytes(&self) -> usize {
         if self.paranoid { 64 << 10 } else { PIECE_BYTES }
     }
+
+    /// Returns the size of the pieces in which partials are sent. A receiver holds one per sender before it can make it wait.
+    pub(crate) fn upload_bytes(&self) -> usize {
+        self.piece_bytes().min(4 << 20)
+    }
 }
 
 /// A shard that failed, and why.
@@ -69,8 +79,13 @@ pub struct ShardFault {
 /// What a worker sends for one step.
 #[derive(Debug, Default)]
 pub struct Answer {
-    /// Complete, aligned blocks that cover exactly the shards asked for.
-    pub blocks: Vec<(Block, Option<Vec<u8>>)>,
+    /// Partials that cover exactly the shards asked for: complete, aligned blocks, or one integer sum per range. In a
+    /// reduce-scatter step, these are the digests of `split`.
+    pub blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
+    /// The partials of a reduce-scatter step, which stay on this worker.
+    pub split: Vec<SplitPartial>,
+    /// The number of shards of the stage.
+    pub shards: u32,
     /// Time spent reading and encoding, ns.
     pub read_ns: u64,
     /// Time spent on partials, ns.
@@ -149,7 +164,7 @@ impl StageRunner {
     /// Computes the partials of `ranges` for a step.
     pub async fn compute(self: &Arc<Self>, ranges: &[Range<u32>], told: Told) -> Result<Answer, ShardFault> {
         let _turn = self.turn.lock().await;
-        let mut answer = Answer::default();
+        let mut answer = Answer { shards: self.leaves, ..Answer::default() };
         match &self.kind {
             Kind::Steps(steps) => self.steps(steps, ranges, told, &mut answer).await?,
             _ => self.tasks(ranges, &mut answer).await?,
@@ -158,6 +173,11 @@ impl StageRunner {
         answer.bytes_read = self.bench.stores.take_bytes_read();
         answer.grant = Some(self.bench.cache.budget().take(bytes as u64));
         Ok(answer)
+    }
+
+    /// Returns the state of a stage of steps, or `None` for a stage of tasks.
+    pub(crate) fn find_steps(&self) -> Option<Arc<Steps>> {
+        if let Kind::Steps(steps) = &self.kind { Some(Arc::clone(steps)) } else { None }
     }
 
     /// Forgets what the stage kept per shard; encoded shards stay for the stages after it.
@@ -200,7 +220,7 @@ impl StageRunner {
             let _ = send.send(result);
         });
         let computed = done.await.map_err(|_| ShardFault { shard: first, fault: retryable("the compute pool is gone") })??;
-        (answer.blocks, answer.rows) = (computed.blocks, computed.rows);
+        (answer.blocks, answer.split, answer.rows) = (computed.blocks, computed.split, computed.rows);
         (answer.compute_ns, answer.merge_ns) = (computed.compute_ns, computed.merge_ns);
         Ok(())
     }
@@ -279,7 +299,8 @@ impl StageRunner {
         answer.read_ns = nanos(began);
         let began = Instant::now();
         leaves.sort_unstable_by_key(|(task, _)| *task);
-        answer.blocks = merged(self.leaves, ranges, leaves, |a, b| merge_outputs(&a, &b))?;
+        let blocks = merged(self.leaves, ranges, leaves, |a, b| merge_outputs(&a, &b))?;
+        answer.blocks = blocks.into_iter().map(|(block, outputs)| (block.range(self.leaves), outputs)).collect();
         answer.merge_ns = nanos(began);
         Ok(())
     }

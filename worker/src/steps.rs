@@ -1,6 +1,6 @@
 //! A stage of steps on one worker: what it keeps per shard and per stage, and how the shards of a step become tree
 //! blocks. Partials of floats are merged leaf by leaf along the tree; those that are sums of integers are added into
-//! one accumulator per thread and block, for a histogram must not be made per shard.
+//! one accumulator per thread and range, for a histogram must not be made per shard.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,13 +15,13 @@ use sheaf_dataflow::view::{CompiledView, Part, View};
 use sheaf_learn::algorithm::Exchange;
 use sheaf_learn::program::{Chapters, Local, Partial, Program, Step};
 use sheaf_learn::shard::EncodedShard;
-use sheaf_learn::tree::{Block, cover};
 use sheaf_records::canonical;
 use sheaf_records::fault::Fault;
 use sheaf_runtime::memory::Grant;
 use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
 
 use crate::cache::{InUse, Needed, PartKey, ShardCache};
+use crate::exchange::{OwnerCaches, SplitPartial};
 use crate::leaves::{Merged, merged};
 use crate::parts::put_together;
 use crate::shard_state::{ShardStates, StateContext};
@@ -39,6 +39,8 @@ pub struct Told {
     pub first: u32,
     /// Chapters that the stage lacked.
     pub fetched: Vec<Bytes>,
+    /// In a reduce-scatter step, tells the program how to split its partials.
+    pub routing: Option<Bytes>,
 }
 
 /// Everything that a stage of steps keeps.
@@ -57,6 +59,7 @@ pub(crate) struct Steps {
     /// Decoded once for all steps. A step that was given up may still read them: whoever adds some waits for it.
     chapters: Arc<RwLock<Kept>>,
     locals: ShardStates,
+    pub(crate) owner_caches: OwnerCaches,
     /// What makes the parts at these positions.
     encoders: Mutex<BTreeMap<Vec<usize>, Arc<OnceCell<Encoder>>>>,
 }
@@ -77,17 +80,24 @@ pub(crate) struct Encoder {
 
 /// Blocks of one step, and what they took.
 pub(crate) struct Computed {
-    pub(crate) blocks: Vec<(Block, Option<Vec<u8>>)>,
+    pub(crate) blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
+    pub(crate) split: Vec<SplitPartial>,
     pub(crate) rows: u64,
     pub(crate) compute_ns: u64,
     pub(crate) merge_ns: u64,
 }
 
-/// Blocks and what their shards sum up to.
-type Sums = Vec<(Block, Option<Summed<Partial>>)>;
+/// Ranges of shards with their partials.
+type Sums = Vec<(Range<u32>, Option<Summed<Partial>>)>;
 
 /// Chapters that nobody changes while a step reads them.
 pub(crate) struct Reading(OwnedRwLockReadGuard<Kept>);
+
+impl Reading {
+    pub(crate) fn chapters(&self) -> &Chapters {
+        &self.0.chapters
+    }
+}
 
 impl Steps {
     pub(crate) async fn open(dataset: Dataset, view: View, program: Box<dyn Program>, bench: &Bench) -> Result<Self, Fault> {
@@ -111,6 +121,7 @@ impl Steps {
             program,
             chapters: Arc::new(RwLock::new(kept)),
             locals: ShardStates::default(),
+            owner_caches: OwnerCaches::default(),
             encoders: Mutex::default(),
         })
     }
@@ -136,6 +147,20 @@ impl Steps {
     /// Forgets what was kept per shard.
     pub(crate) fn forget(&self) {
         self.locals.clear();
+        self.owner_caches.clear();
+    }
+
+    pub(crate) fn program(&self) -> &dyn Program {
+        self.program.as_ref()
+    }
+
+    pub(crate) fn count_shards(&self) -> u32 {
+        self.dataset.shards()
+    }
+
+    /// Returns the chapters that are here, and keeps them from changing.
+    pub(crate) async fn lock_chapters(&self) -> Reading {
+        Reading(Arc::clone(&self.chapters).read_owned().await)
     }
 
     /// How many chapters there are.
@@ -156,7 +181,7 @@ impl Steps {
                 }
             }
         }
-        Ok(Reading(Arc::clone(&self.chapters).read_owned().await))
+        Ok(self.lock_chapters().await)
     }
 
     /// Returns the shards that take part in a step; `None` means all of them.
@@ -195,21 +220,41 @@ impl Steps {
             Exchange::Tree => {
                 let active = self.active_shards(told).map_err(at)?;
                 let merged = round.merged(ranges, active.as_deref(), leaves)?;
-                (merged.blocks, merged.rows, merged.merge_ns)
+                (merged.blocks.into_iter().map(|(block, sum)| (block.range(leaves), sum)).collect(), merged.rows, merged.merge_ns)
             }
             Exchange::Sum => {
-                let (blocks, rows) = round.sums(ranges, leaves)?;
+                let (blocks, rows) = round.sums(ranges)?;
                 (blocks, rows, 0)
             }
         };
         let (compute_ns, began) = (nanos(began).saturating_sub(merge_ns), Instant::now());
-        let encode = |(block, sum): (Block, Option<Summed<Partial>>)| (block, sum.map(|sum| sum.value.into_bytes()));
-        let blocks = blocks.into_par_iter().map(encode).collect();
+        let (blocks, split) = match &told.routing {
+            None => {
+                (blocks.into_par_iter().map(|(range, sum)| (range, sum.map(|sum| sum.value.into_bytes()))).collect(), Vec::new())
+            }
+            Some(routing) => {
+                let split = self.split_partials(blocks, routing).map_err(at)?;
+                let digest =
+                    |partial: &SplitPartial| (partial.shards.clone(), Some(partial.compute_digest().to_le_bytes().to_vec()));
+                (split.par_iter().map(digest).collect(), split)
+            }
+        };
         drop(needed);
         if bench.paranoid {
             self.forget_some(&told.message);
         }
-        Ok(Computed { blocks, rows, compute_ns, merge_ns: merge_ns + nanos(began) })
+        Ok(Computed { blocks, split, rows, compute_ns, merge_ns: merge_ns + nanos(began) })
+    }
+
+    /// Splits partials for the owners of a reduce-scatter step, and encodes the pieces.
+    fn split_partials(&self, partials: Sums, routing: &[u8]) -> Result<Vec<SplitPartial>, Fault> {
+        let exchanger = self.program.exchanger().ok_or_else(|| Fault::internal("the program has no reduce-scatter"))?;
+        let split = |(shards, sum): (Range<u32>, Option<Summed<Partial>>)| {
+            let pieces = sum.map(|sum| exchanger.split_partial(routing, sum.value)).transpose()?.unwrap_or_default();
+            let pieces = pieces.into_par_iter().map(|piece| piece.map(|piece| Bytes::from(piece.into_bytes()))).collect();
+            Ok(SplitPartial { shards, pieces })
+        };
+        partials.into_par_iter().map(split).collect()
     }
 
     /// Drops a third of the caches, chosen by the message's content: what is lost must be made again
@@ -239,12 +284,11 @@ impl Round<'_> {
         merged(ranges, active, leaves, &room, leaf, |a, b| Ok(self.steps.program.merge(a, b)?))
     }
 
-    /// The sum of every block of the ranges, and the rows of all.
-    fn sums(&self, ranges: &[Range<u32>], leaves: u32) -> Result<(Sums, u64), ShardFault> {
-        let blocks: Vec<Block> = ranges.iter().flat_map(|range| cover(range.clone(), leaves)).collect();
+    /// The sum of every range, and the rows of all.
+    fn sums(&self, ranges: &[Range<u32>]) -> Result<(Sums, u64), ShardFault> {
         let room = Room::new(self.bench.cache.budget(), self.step.sum_bytes() as u64);
         let add = |shard: u32, sum: &mut Option<Partial>| Ok(self.with(shard, |encoded, local| self.add(encoded, local, sum))?.1);
-        sums(blocks, leaves, &room, add, |a, b| Ok(self.steps.program.merge(a, b)?))
+        sums(ranges, &room, add, |a, b| Ok(self.steps.program.merge(a, b)?))
     }
 
     /// The shard's partial; in paranoid mode it must come out again from an emptied local.

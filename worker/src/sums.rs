@@ -1,11 +1,11 @@
-//! Sums of blocks of shards, for partials that may be added in any order: a sum per thread and block, and memory for
+//! Sums of ranges of shards, for partials that may be added in any order: a sum per thread and range, and memory for
 //! each. Where memory is scarce fewer threads add up; one always does.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use rayon::prelude::*;
-use sheaf_learn::tree::Block;
 use sheaf_records::fault::Fault;
 use sheaf_runtime::memory::{Grant, MemoryBudget};
 
@@ -59,28 +59,27 @@ impl<T> Summed<T> {
     }
 }
 
-/// What a thread adds up: a block by its position, and what there is of it.
+/// What a thread adds up: a range by its position, and what there is of it.
 struct Own<T> {
     at: usize,
     sum: Option<T>,
     room: Grant,
 }
 
-/// Blocks with what their shards sum up to.
-type Sums<T> = Vec<(Block, Option<Summed<T>>)>;
+/// Ranges of shards with their sums.
+type Sums<T> = Vec<(Range<u32>, Option<Summed<T>>)>;
 
-/// The sum of every block, and the rows of all. Threads take shard after shard and add them up with `add`, which gives the
-/// rows of the shard; they put their sums together with `merge` where a block ends.
+/// The sum of every range, and the rows of all. Threads take shard after shard and add them up with `add`, which gives the
+/// rows of the shard; they put their sums together with `merge` where a range ends.
 pub(crate) fn sums<T: Send>(
-    blocks: Vec<Block>,
-    leaves: u32,
+    ranges: &[Range<u32>],
     room: &Room<'_>,
     add: impl Fn(u32, &mut Option<T>) -> Result<u64, ShardFault> + Sync,
     merge: impl Fn(T, T) -> Result<T, Fault> + Sync,
 ) -> Result<(Sums<T>, u64), ShardFault> {
-    let shards_of = |(at, block): (usize, &Block)| block.range(leaves).map(move |shard| (at, shard));
-    let shards: Vec<(usize, u32)> = blocks.iter().enumerate().flat_map(shards_of).collect();
-    let slots: Vec<Mutex<Option<Summed<T>>>> = blocks.iter().map(|_| Mutex::default()).collect();
+    let shards_of = |(at, range): (usize, &Range<u32>)| range.clone().map(move |shard| (at, shard));
+    let shards: Vec<(usize, u32)> = ranges.iter().enumerate().flat_map(shards_of).collect();
+    let slots: Vec<Mutex<Option<Summed<T>>>> = ranges.iter().map(|_| Mutex::default()).collect();
     let (next, rows) = (AtomicUsize::new(0), AtomicU64::new(0));
     let thread = |_: usize| -> Result<(), ShardFault> {
         let Some(grant) = room.enter() else { return Ok(()) };
@@ -98,10 +97,10 @@ pub(crate) fn sums<T: Send>(
     };
     (0..rayon::current_num_threads()).into_par_iter().with_max_len(1).map(thread).collect::<Result<(), _>>()?;
     let sums = slots.into_iter().map(|slot| slot.into_inner().unwrap_or_else(PoisonError::into_inner));
-    Ok((blocks.into_iter().zip(sums).collect(), rows.into_inner()))
+    Ok((ranges.iter().cloned().zip(sums).collect(), rows.into_inner()))
 }
 
-/// Adds a thread's sum to that of the block. What is there already is taken out and added without the lock.
+/// Adds a thread's sum to that of the range. What is there already is taken out and added without the lock.
 fn deposit<T>(
     slots: &[Mutex<Option<Summed<T>>>],
     own: Own<T>,
@@ -128,11 +127,7 @@ fn deposit<T>(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-    use sheaf_learn::tree::cover;
-
     use super::*;
-
-    const LEAVES: u32 = 100;
 
     /// Adds up shards 3 to 90 on eight threads, in a budget for so many sums; gives the most sums that were under way
     /// in `add` together.
@@ -149,15 +144,15 @@ mod tests {
             now.fetch_sub(1, Ordering::SeqCst);
             Ok(2)
         };
-        let blocks: Vec<Block> = cover(3..90, LEAVES).into_iter().collect();
+        let ranges = [3..40, 40..41, 41..90];
         let room = Room::new(&budget, bytes);
-        let (found, rows) = pool.install(|| sums(blocks.clone(), LEAVES, &room, add, |a, b| Ok(a + b))).unwrap();
-        assert_eq!((rows, found.len()), (2 * 87, blocks.len()));
-        for (block, sum) in &found {
-            assert_eq!(sum.as_ref().unwrap().value, block.range(LEAVES).map(u64::from).sum::<u64>());
+        let (found, rows) = pool.install(|| sums(&ranges, &room, add, |a, b| Ok(a + b))).unwrap();
+        assert_eq!((rows, found.len()), (2 * 87, ranges.len()));
+        for (range, sum) in &found {
+            assert_eq!(sum.as_ref().unwrap().value, range.clone().map(u64::from).sum::<u64>());
         }
         // What is left waits to be sent, and holds its memory until then.
-        assert_eq!(budget.used(), blocks.len() as u64 * bytes);
+        assert_eq!(budget.used(), ranges.len() as u64 * bytes);
         drop(found);
         assert_eq!(budget.used(), 0);
         most.into_inner()

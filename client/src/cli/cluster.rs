@@ -4,10 +4,32 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
+use sheaf_coordinator::ReduceScatterMode;
 use sheaf_runtime::memory::parse_size;
 
 use super::{ClusterArgs, Format, StoreArgs, Switch, duration, pair};
+
+/// The values of `--reduce-scatter`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ReduceScatterArg {
+    /// For large steps on four or more workers.
+    Auto,
+    /// For every step that the algorithm can partition.
+    Always,
+    /// Never.
+    Never,
+}
+
+impl From<ReduceScatterArg> for ReduceScatterMode {
+    fn from(mode: ReduceScatterArg) -> Self {
+        match mode {
+            ReduceScatterArg::Auto => Self::Auto,
+            ReduceScatterArg::Always => Self::Always,
+            ReduceScatterArg::Never => Self::Never,
+        }
+    }
+}
 
 /// Which cluster a command talks to.
 #[derive(Debug, Clone, Default, Args)]
@@ -85,6 +107,10 @@ pub struct CoordinatorArgs {
     /// its full share, and a step waits for the slowest
     #[arg(long, value_enum, default_value_t = Switch::On, hide_possible_values = true, value_name = "on|off")]
     pub speculation: Switch,
+    /// When workers merge large partial results and relay large messages among themselves. auto: on four or more workers;
+    /// never: for workers that cannot reach each other. The model is the same in every mode
+    #[arg(long, value_enum, default_value_t = ReduceScatterArg::Auto, hide_possible_values = true, value_name = "auto|always|never")]
+    pub reduce_scatter: ReduceScatterArg,
     /// Time between checkpoints: what a lost coordinator costs at most, or one step if that takes longer
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub checkpoint_every: Duration,

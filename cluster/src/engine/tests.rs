@@ -5,6 +5,7 @@
 mod trouble;
 
 use super::*;
+use crate::coverage::Block;
 
 /// A command as a short line: `compute 1 a/0#2 1.3 [0..4]`.
 fn line(command: &Command) -> String {
@@ -23,6 +24,7 @@ fn line(command: &Command) -> String {
         Command::Refuse { worker, block, reason, .. } => {
             format!("refuse {worker} {}.{}: {reason}", block.level, block.index)
         }
+        Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => format!("{command:?}"),
         Command::CompleteStep { stage, step } => format!("complete {stage}#{step}"),
         Command::Disconnect { worker, .. } => format!("disconnect {worker}"),
         Command::DrainDone { worker } => format!("gone {worker}"),

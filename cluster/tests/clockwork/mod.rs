@@ -269,6 +269,9 @@ impl Clockwork {
                 }
             }
             Command::Note(note) => self.notes.push((self.now, note)),
+            Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => {
+                panic!("no event asked for {command:?}")
+            }
             Command::CancelJob { .. } | Command::Accept { .. } | Command::Refuse { .. } | Command::DrainDone { .. } => {}
         }
     }

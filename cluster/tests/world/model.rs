@@ -292,6 +292,9 @@ impl Model {
                 assert!(current.counts.iter().all(|count| *count == 1), "{:?}", current.counts);
                 current.complete = true;
             }
+            Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => {
+                panic!("no event asked for {command:?}")
+            }
             Command::Note(_) => {}
             Command::Disconnect { worker, .. } => {
                 self.lives(*worker);

@@ -15,6 +15,7 @@
 //! It never decides anything, and applying an entry never has an effect outside the machine: openraft
 //! applies entries again at every start, and a second execution would be a second effect.
 
+pub(crate) mod executor;
 mod log;
 mod network;
 mod node;

@@ -336,7 +336,7 @@ impl Driver {
         let (position, positions) = watch::channel(Position { step, reports, snapshot: None });
         let document = self.context.documents.put(&work).await?;
         let (reply, ended) = oneshot::channel();
-        let host = Host::start(stage.clone(), &work, plan.shards, resume, due, self.context.events.clone())?;
+        let host = Host::start(stage.clone(), &work, plan.shards, resume, due, &self.context)?;
         let position = checkpoints.then_some(position);
         let opening = Opening {
             stage: stage.clone(),

@@ -10,11 +10,13 @@ use sheaf_cluster::coverage::Block;
 use sheaf_cluster::id::{JobId, Stage, Step, Token, WorkerId};
 use sheaf_cluster::stage::StagePlan;
 use sheaf_learn::algorithm::Report;
+use sheaf_learn::program::reduce_scatter::ExchangePlan;
 use sheaf_proto::v1;
 use sheaf_records::fault::Fault;
 use sheaf_records::work::Work;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::KeyedPayload;
 use crate::account::Account;
 use crate::driver::checkpoint::Position;
 use crate::host::{Host, Product};
@@ -53,20 +55,7 @@ pub enum Input {
     /// A driver starts a stage.
     OpenStage(Box<Opening>),
     /// A step's message is ready.
-    StepReady {
-        /// Which stage.
-        stage: Stage,
-        /// Which step.
-        step: Step,
-        /// What to broadcast.
-        message: Bytes,
-        /// Chapters that are new with it.
-        chapters: Vec<Bytes>,
-        /// The state it was made from, if that is to be a checkpoint.
-        state: Option<Vec<u8>>,
-        /// How the run goes.
-        report: Vec<Report>,
-    },
+    StepReady(Box<ReadyStep>),
     /// A stage has its product.
     StageDone {
         /// Which stage.
@@ -98,9 +87,13 @@ pub enum Input {
         stage: Stage,
         /// Which of them; the answer may stop earlier, but has at least one.
         range: Range<u32>,
+        /// Whether large chapters are named by their keys instead of being sent.
+        accepts_keys: bool,
         /// The chapters, unless the stage is over or has fewer.
-        reply: oneshot::Sender<Option<Vec<Bytes>>>,
+        reply: oneshot::Sender<Option<v1::FetchChaptersResponse>>,
     },
+    /// Someone asks for a message, request or chapter by its key. There is no answer once its step or stage is over.
+    FetchPayload(String, oneshot::Sender<Option<Bytes>>),
     /// Starts drivers: given once, when the coordinator leads.
     Drivers(mpsc::UnboundedSender<DriverOrder>),
     /// Someone asks who is here.
@@ -115,6 +108,49 @@ pub enum Input {
     WhyWaiting(JobId, oneshot::Sender<Option<String>>),
 }
 
+/// A step that may begin.
+#[derive(Debug)]
+pub struct ReadyStep {
+    /// Its stage.
+    pub stage: Stage,
+    /// The number by which workers know this attempt.
+    pub step: Step,
+    /// The number of completed steps, which is lower if attempts were aborted.
+    pub completed: u64,
+    /// The message for all workers.
+    pub message: KeyedPayload,
+    /// The chapters that are new with it.
+    pub chapters: Vec<KeyedPayload>,
+    /// The partitions of a reduce-scatter step.
+    pub exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
+    /// The state from which it was made, if that is to be a checkpoint.
+    pub state: Option<Vec<u8>>,
+    /// The report of the step that has just been completed, if one has.
+    pub report: Option<Vec<Report>>,
+}
+
+/// A partial, or the result of a partition, as a worker has pushed it.
+#[derive(Debug)]
+pub struct PushedValue {
+    /// The part of the step that it is for.
+    pub label: ValueLabel,
+    /// `None` is the empty leaf.
+    pub value: Option<Bytes>,
+    /// The hash of `value`.
+    pub digest: u64,
+}
+
+/// The part of a step that a pushed value is for.
+#[derive(Debug)]
+pub enum ValueLabel {
+    /// A node of the reduction tree.
+    Block(Block),
+    /// Any range of shards, for an integer sum.
+    Sum(Range<u32>),
+    /// A partition of a reduce-scatter step.
+    Partition(u32),
+}
+
 /// Partials of one step from one worker.
 #[derive(Debug)]
 pub struct Blocks {
@@ -126,8 +162,8 @@ pub struct Blocks {
     pub step: Step,
     /// Token that they answer.
     pub token: Token,
-    /// The blocks; `None` is the empty leaf.
-    pub blocks: Vec<(Block, Option<Bytes>)>,
+    /// The partials or results.
+    pub blocks: Vec<PushedValue>,
     /// Where the worker's time went.
     pub spent: v1::Spent,
 }

@@ -2,10 +2,13 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use sheaf_proto::v1::{BlockValue, PushBlocksRequest, Spent};
 use tonic::Status;
+
+use crate::merge_pool::QueueTicket;
 
 /// Largest partial, bytes.
 const LARGEST: u64 = 4 << 30;
@@ -22,52 +25,86 @@ struct Held {
     value: BytesMut,
     /// Bytes that are still to come.
     more: u64,
+    /// Its share of the merge queue.
+    ticket: Option<QueueTicket>,
+    last_piece: Instant,
+}
+
+/// Returns a request with one value, without that value: it identifies the partial of which the value is a piece.
+fn identify_partial(request: &PushBlocksRequest) -> Option<PushBlocksRequest> {
+    let [only] = &request.blocks[..] else { return None };
+    let blocks = vec![BlockValue { value: Default::default(), more: 0, ..only.clone() }];
+    Some(PushBlocksRequest { blocks, spent: None, ..request.clone() })
 }
 
 impl Pieces {
-    /// The request with its values whole; nothing while more of one is to come.
+    /// Returns whether the request has a further piece of a partial that has begun to arrive.
+    pub(crate) fn is_continued_by(&self, request: &PushBlocksRequest) -> bool {
+        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(partials) = held.get(&request.worker).filter(|partials| !partials.is_empty()) else { return false };
+        identify_partial(request).is_some_and(|of| partials.iter().any(|held| held.of == of))
+    }
+
+    /// Frees the queue shares of partials whose senders have stopped, usually because the step went on without them.
+    pub(crate) fn release_stalled(&self, after: Duration) {
+        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        held.values_mut().flatten().filter(|held| held.last_piece.elapsed() >= after).for_each(|held| held.ticket = None);
+    }
+
+    /// The request with its values whole; nothing while more of one is to come. The values keep `ticket` until they are dropped.
     ///
     /// # Errors
     /// A partial that is larger than any may be.
-    pub(crate) fn join(&self, mut request: PushBlocksRequest) -> Result<Option<PushBlocksRequest>, Status> {
-        let [only] = &request.blocks[..] else { return Ok(Some(request)) };
-        let more = only.more;
-        let of = PushBlocksRequest {
-            blocks: vec![BlockValue { value: Default::default(), more: 0, ..only.clone() }],
-            spent: None,
-            ..request.clone()
-        };
+    pub(crate) fn join(
+        &self,
+        mut request: PushBlocksRequest,
+        ticket: Option<QueueTicket>,
+    ) -> Result<Option<PushBlocksRequest>, Status> {
+        let Some(of) = identify_partial(&request) else { return Ok(Some(attach_ticket(request, ticket))) };
+        let (length, more) = (request.blocks[0].value.len() as u64, request.blocks[0].more);
         let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let partials = held.entry(request.worker).or_default();
+        // The sender has given up the partials of earlier steps.
+        partials.retain(|held| held.of.stage != of.stage || held.of.step >= of.step);
         let begun = partials.iter().position(|held| held.of == of).map(|at| partials.swap_remove(at));
         // One that does not go on where the last one ended is sent anew.
-        let begun = begun.filter(|held| held.more == only.value.len() as u64 + more);
+        let begun = begun.filter(|held| held.more == length.saturating_add(more));
+        drop(held);
         if more == 0 && begun.is_none() {
-            return Ok(Some(request));
+            return Ok(Some(attach_ticket(request, ticket)));
         }
-        let mut partial = begun.unwrap_or_else(|| Held { of, spent: request.spent, value: BytesMut::new(), more: 0 });
+        let last_piece = Instant::now();
+        let mut partial =
+            begun.unwrap_or_else(|| Held { of, spent: request.spent, value: BytesMut::new(), more: 0, ticket, last_piece });
         let Some(piece) = request.blocks.first_mut() else { return Ok(None) };
-        if partial.value.len() as u64 + piece.value.len() as u64 + more > LARGEST {
+        if more.saturating_add(partial.value.len() as u64 + length) > LARGEST {
             return Err(Status::resource_exhausted(format!("a partial of more than {LARGEST} bytes")));
         }
         if partial.value.is_empty() {
             partial.value.reserve(piece.value.len() + more as usize);
         }
         partial.value.extend_from_slice(&piece.value);
-        partial.more = more;
+        (partial.more, partial.last_piece) = (more, last_piece);
         if more > 0 {
-            partials.push(partial);
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(request.worker).or_default().push(partial);
             return Ok(None);
         }
         piece.value = partial.value.freeze();
         request.spent = request.spent.or(partial.spent);
-        Ok(Some(request))
+        Ok(Some(attach_ticket(request, partial.ticket)))
     }
 
     /// Forgets what a worker began to send.
     pub(crate) fn forget(&self, worker: u64) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&worker);
     }
+}
+
+fn attach_ticket(mut request: PushBlocksRequest, ticket: Option<QueueTicket>) -> PushBlocksRequest {
+    if let Some(ticket) = ticket {
+        request.blocks.iter_mut().for_each(|block| block.value = ticket.attach(std::mem::take(&mut block.value)));
+    }
+    request
 }
 
 #[cfg(test)]
@@ -78,27 +115,29 @@ mod tests {
     use sheaf_proto::v1::Block;
 
     fn request(worker: u64, index: u32, value: &'static [u8], more: u64) -> PushBlocksRequest {
-        let block = BlockValue { block: Some(Block { level: 0, index }), present: true, value: Bytes::from_static(value), more };
+        let (block, value) = (Some(Block { level: 0, index }), Bytes::from_static(value));
+        let block = BlockValue { block, present: true, value, more, ..BlockValue::default() };
         PushBlocksRequest { worker, blocks: vec![block], ..PushBlocksRequest::default() }
     }
 
     #[test]
     fn pieces_of_several_partials_do_not_mix() {
         let pieces = Pieces::default();
+        let join = |request| pieces.join(request, None);
         let spent = Some(Spent { rows: 7, ..Spent::default() });
-        assert_eq!(pieces.join(PushBlocksRequest { spent, ..request(1, 0, b"ab", 3) }).unwrap(), None);
-        assert_eq!(pieces.join(request(1, 1, b"AB", 1)).unwrap(), None);
-        assert_eq!(pieces.join(request(2, 0, b"xy", 0)).unwrap(), Some(request(2, 0, b"xy", 0)));
-        assert_eq!(pieces.join(request(1, 0, b"cd", 1)).unwrap(), None);
-        assert_eq!(pieces.join(request(1, 1, b"C", 0)).unwrap(), Some(request(1, 1, b"ABC", 0)));
-        let whole = pieces.join(request(1, 0, b"e", 0)).unwrap();
+        assert_eq!(join(PushBlocksRequest { spent, ..request(1, 0, b"ab", 3) }).unwrap(), None);
+        assert_eq!(join(request(1, 1, b"AB", 1)).unwrap(), None);
+        assert_eq!(join(request(2, 0, b"xy", 0)).unwrap(), Some(request(2, 0, b"xy", 0)));
+        assert_eq!(join(request(1, 0, b"cd", 1)).unwrap(), None);
+        assert_eq!(join(request(1, 1, b"C", 0)).unwrap(), Some(request(1, 1, b"ABC", 0)));
+        let whole = join(request(1, 0, b"e", 0)).unwrap();
         assert_eq!(whole, Some(PushBlocksRequest { spent, ..request(1, 0, b"abcde", 0) }));
-        assert_eq!(pieces.join(request(1, 4, b"ab", 2)).unwrap(), None);
-        assert_eq!(pieces.join(request(1, 4, b"ab", 2)).unwrap(), None, "sent anew");
-        assert_eq!(pieces.join(request(1, 4, b"cd", 0)).unwrap(), Some(request(1, 4, b"abcd", 0)));
-        assert_eq!(pieces.join(request(1, 2, b"a", 1)).unwrap(), None);
+        assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None);
+        assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None, "sent anew");
+        assert_eq!(join(request(1, 4, b"cd", 0)).unwrap(), Some(request(1, 4, b"abcd", 0)));
+        assert_eq!(join(request(1, 2, b"a", 1)).unwrap(), None);
         pieces.forget(1);
-        assert_eq!(pieces.join(request(1, 2, b"b", 0)).unwrap(), Some(request(1, 2, b"b", 0)));
-        assert!(pieces.join(request(1, 3, b"a", u64::MAX / 2)).is_err());
+        assert_eq!(join(request(1, 2, b"b", 0)).unwrap(), Some(request(1, 2, b"b", 0)));
+        assert!(join(request(1, 3, b"a", u64::MAX / 2)).is_err());
     }
 }

@@ -1,8 +1,11 @@
 //! The service that workers dial.
 
 use std::pin::Pin;
+use std::time::Duration;
 
+use bytes::Bytes;
 use sheaf_cluster::Event;
+use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
 use sheaf_cluster::id::{Step, WorkerId};
 use sheaf_proto::convert::{BlockOf, Missing, StageOf, TokenOf};
 use sheaf_proto::v1::{self, join_cluster_request::Report, worker_service_server::WorkerService};
@@ -10,6 +13,7 @@ use sheaf_query::{Member, Scheduler, Signal};
 use sheaf_records::documents::part;
 use sheaf_records::fault::{Fault, Kind};
 use sheaf_runtime::auth::Origin;
+use sheaf_runtime::broadcast::is_transient_key;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
@@ -17,7 +21,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::pieces::Pieces;
 use crate::context::{Context, stopping};
-use crate::event_loop::{Blocks, Input, LoopHandle};
+use crate::event_loop::{Blocks, Input, LoopHandle, PushedValue, ValueLabel};
+use crate::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
+
+/// The time without a further piece after which a partial no longer keeps other senders waiting.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// [`WorkerService`] over the event loop.
 pub struct Workers {
@@ -27,6 +35,35 @@ pub struct Workers {
     pub kernels: String,
     /// Partials that are on their way.
     pub pieces: Pieces,
+}
+
+impl Workers {
+    /// Waits until the merge queue has room for the partials that begin with this request.
+    async fn admit(&self, request: &v1::PushBlocksRequest) -> Option<QueueTicket> {
+        // Results of partitions are all kept until the step ends, so they must not wait for each other.
+        let partials = request.blocks.iter().filter(|block| block.partition.is_none());
+        let bytes =
+            partials.fold(0, |bytes: u64, block| bytes.saturating_add(block.more).saturating_add(block.value.len() as u64));
+        if bytes <= SMALL_PARTIAL_BYTES as u64 || self.pieces.is_continued_by(request) {
+            return None;
+        }
+        let mut admission = std::pin::pin!(self.context.merging.admit(bytes));
+        loop {
+            match tokio::time::timeout(STALLED_AFTER, &mut admission).await {
+                Ok(ticket) => return ticket,
+                Err(_) => self.pieces.release_stalled(STALLED_AFTER),
+            }
+        }
+    }
+
+    async fn fetch_payload(&self, key: String, piece: Option<v1::Piece>) -> Result<v1::FetchDocumentResponse, Status> {
+        let (reply, payload) = oneshot::channel();
+        self.context.events.send(Input::FetchPayload(key, reply));
+        let payload = payload.await.map_err(|_| stopping())?.ok_or_else(|| Status::not_found("the step is over"))?;
+        let document = part(&payload, piece.map_or(0..u64::MAX, |piece| piece.from..piece.from.saturating_add(piece.most)));
+        self.context.metrics.message_sent(document.len());
+        Ok(v1::FetchDocumentResponse { document, size: payload.len() as u64 })
+    }
 }
 
 type Commands = Pin<Box<dyn Stream<Item = Result<v1::JoinClusterResponse, Status>> + Send>>;
@@ -69,6 +106,9 @@ impl WorkerService for Workers {
         request: Request<v1::FetchDocumentRequest>,
     ) -> Result<Response<v1::FetchDocumentResponse>, Status> {
         let v1::FetchDocumentRequest { hash, piece } = request.into_inner();
+        if is_transient_key(&hash) {
+            return self.fetch_payload(hash, piece).await.map(Response::new);
+        }
         let documents = &self.context.documents;
         let document = match piece {
             // Whoever asks for pieces checks the hash of the whole.
@@ -104,11 +144,12 @@ impl WorkerService for Workers {
         let request = request.into_inner();
         let StageOf(stage) = request.stage.try_into()?;
         let (reply, chapters) = oneshot::channel();
-        self.context.events.send(Input::FetchChapters { stage, range: request.from..request.to, reply });
+        let (range, accepts_keys) = (request.from..request.to, request.accepts_keys);
+        self.context.events.send(Input::FetchChapters { stage, range, accepts_keys, reply });
         let chapters = chapters.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
         let chapters = chapters.ok_or_else(|| Status::not_found("the stage is over, or has not so many chapters"))?;
-        self.context.metrics.chapters_sent(chapters.iter().map(bytes::Bytes::len).sum());
-        Ok(Response::new(v1::FetchChaptersResponse { chapters }))
+        self.context.metrics.chapters_sent(chapters.chapters.iter().map(Bytes::len).sum());
+        Ok(Response::new(chapters))
     }
 
     type FollowQueriesStream = Pin<Box<dyn Stream<Item = Result<v1::FollowQueriesResponse, Status>> + Send>>;
@@ -145,8 +186,22 @@ impl WorkerService for Workers {
     }
 
     async fn push_blocks(&self, request: Request<v1::PushBlocksRequest>) -> Result<Response<v1::PushBlocksResponse>, Status> {
-        if let Some(request) = self.pieces.join(request.into_inner())? {
-            self.context.events.send(Input::Blocks(blocks(request)?));
+        let request = request.into_inner();
+        let ticket = self.admit(&request).await;
+        let is_small = request.blocks.iter().map(|block| block.value.len()).sum::<usize>() <= SMALL_PARTIAL_BYTES;
+        let is_quick = is_small && !self.pieces.is_continued_by(&request);
+        let (pieces, events) = (self.pieces.clone(), self.context.events.clone());
+        let receive = move || {
+            if let Some(request) = pieces.join(request, ticket)? {
+                events.send(Input::Blocks(blocks(request)?));
+            }
+            Ok::<(), Status>(())
+        };
+        // Copying and hashing megabytes would delay the heartbeats that this runtime reads.
+        if is_quick {
+            receive()?;
+        } else {
+            tokio::task::spawn_blocking(receive).await.map_err(|error| Status::internal(error.to_string()))??;
         }
         Ok(Response::new(v1::PushBlocksResponse {}))
     }
@@ -179,8 +234,13 @@ fn blocks(request: v1::PushBlocksRequest) -> Result<Blocks, Missing> {
     let TokenOf(token) = request.token.try_into()?;
     let mut blocks = Vec::with_capacity(request.blocks.len());
     for value in request.blocks {
-        let BlockOf(block) = value.block.try_into()?;
-        blocks.push((block, value.present.then_some(value.value)));
+        let label = match (value.partition, value.range) {
+            (Some(partition), _) => ValueLabel::Partition(partition),
+            (None, Some(range)) => ValueLabel::Sum(range.start..range.end),
+            (None, None) => ValueLabel::Block(BlockOf::try_from(value.block)?.0),
+        };
+        let digest = xxhash_rust::xxh3::xxh3_64_with_seed(&value.value, u64::from(value.present));
+        blocks.push(PushedValue { label, value: value.present.then_some(value.value), digest });
     }
     let spent = request.spent.unwrap_or_default();
     Ok(Blocks { worker: WorkerId(request.worker), stage, step: Step(request.step), token, blocks, spent })
@@ -218,6 +278,12 @@ fn input(worker: WorkerId, report: Report) -> Result<Input, Missing> {
             let TokenOf(token) = failed.token.try_into()?;
             let fault = Fault { retry: failed.retry, own: failed.own, ..Fault::new(kind_of(kind), failed.message) };
             Input::ShardFailed { worker, stage, token, shard: failed.shard, fault }
+        }
+        Report::ReduceFailed(failed) => {
+            let StageOf(stage) = failed.stage.try_into()?;
+            let TokenOf(token) = failed.token.try_into()?;
+            let body = ExchangeEvent::Failed { worker, token, message: failed.message };
+            Input::Event(Event::Exchange(ExchangeMessage { stage, step: Step(failed.step), body }))
         }
         Report::ShardsReturned(returned) => {
             let StageOf(stage) = returned.stage.try_into()?;

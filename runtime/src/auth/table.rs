@@ -33,6 +33,8 @@ const TABLE: &[(&str, Access)] = &[
     ("/sheaf.v1.WorkerService/PushBlocks", Access::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FollowQueries", Access::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/LeaveQueries", Access::Roles(&[Worker])),
+    ("/sheaf.v1.PeerService/FetchPartials", Access::Roles(&[Worker])),
+    ("/sheaf.v1.PeerService/RelayPiece", Access::Roles(&[Worker])),
     // Of the query engine's own protocol this is all: tasks for members at the coordinator, rows at workers.
     ("/ballista.protobuf.SchedulerGrpc/PollWork", Access::Roles(&[Worker])),
     ("/arrow.flight.protocol.FlightService/DoGet", Access::Roles(&[Worker, Coordinator])),

@@ -1,4 +1,4 @@
-//! Connections to workers, for rows of queries: by the same trust as all else in the cluster.
+//! Connections to workers, for shuffle data and partials: by the same trust as all else in the cluster.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use sheaf_query::{Peer, Peers, peer};
 use tonic::Status;
 
-use super::{ConnectError, Target, Trust, connect_peer};
+use super::{Channel, ConnectError, Target, Trust, connect_peer};
 use crate::auth::Role;
 
 /// Reaches the workers of a cluster.
@@ -28,14 +28,18 @@ impl ClusterPeers {
             tls @ Trust::Tls(_) => Self { trust: tls },
         }
     }
+
+    /// Opens a connection to the worker at `HOST:PORT`.
+    pub async fn open_channel(&self, address: &str) -> Result<Channel, Status> {
+        let target = Target { address: address.to_owned(), trust: self.trust.clone() };
+        connect_peer(&target).await.map_err(|error| Status::unavailable(of_worker(&error)))
+    }
 }
 
 #[async_trait]
 impl Peers for ClusterPeers {
     async fn connect(&self, address: &str) -> Result<Arc<dyn Peer>, Status> {
-        let target = Target { address: address.to_owned(), trust: self.trust.clone() };
-        let channel = connect_peer(&target).await.map_err(|error| Status::unavailable(of_worker(&error)))?;
-        Ok(peer(channel))
+        Ok(peer(self.open_channel(address).await?))
     }
 }
 

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use sheaf_tests::matrix::{Case, Figures, coordinator, network, prepare, requests, storage, workers};
+use sheaf_tests::matrix::{Case, Figures, coordinator, exchange, network, prepare, requests, storage, workers};
 
 type Row = (&'static str, &'static str, fn(&Case) -> Figures);
 
@@ -24,6 +24,8 @@ const ROWS: &[Row] = &[
     ("row18", "the same submit 1,000 times", requests::repeated_submit),
     ("row19", "a shard that ends its workers", storage::poison),
     ("growth", "a worker joins in training", workers::joiner),
+    ("owner", "kill -9 the owner of a partition in mid-step", exchange::owner_killed),
+    ("unreachable", "a worker that the other workers cannot reach", exchange::peer_unreachable),
     ("many", "six jobs in two namespaces", requests::many_jobs),
     ("exchange", "kill -9 a worker before and after it has written what others read", prepare::killed_around_exchange),
     ("prepare-coordinator", "kill -9 the coordinator while rows are prepared", prepare::coordinator_killed_in_prepare),

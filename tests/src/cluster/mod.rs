@@ -188,7 +188,7 @@ impl Cluster {
         for folder in ["data", "more", "store"].into_iter().filter(|folder| !launch.blind || *folder == "store") {
             command.arg("--allow").arg(self.folder().join(folder));
         }
-        command.args(self.setup.paranoid.then_some("--paranoid"));
+        command.args(self.setup.paranoid.then_some("--paranoid")).args(&launch.arguments);
         // Half of the workers see no neighbours on this machine: rows go by both ways, as files and over the network.
         if number.is_multiple_of(2) {
             let alone = self.folder().join(format!("temporary-{number}"));

@@ -92,4 +92,6 @@ pub struct Launch {
     pub blind: bool,
     /// It may map so many bytes: what it allocates beyond ends it.
     pub address_space: Option<u64>,
+    /// Further arguments of the worker.
+    pub arguments: Vec<String>,
 }

@@ -15,8 +15,8 @@ use super::answer::Answer;
 use super::plain;
 use crate::Cluster;
 
-/// The longest that a statement may take.
-const LIMIT: Duration = Duration::from_secs(20);
+/// The time after which a statement counts as hung. A plan of 30 stages takes a debug build over 20 s on a busy machine.
+const LIMIT: Duration = Duration::from_secs(120);
 
 /// Why there are no rows.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -114,6 +114,9 @@ impl World {
                 *payload = None;
             }
             Command::CompleteStep { stage, .. } => self.host(&stage, Order::Complete),
+            Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => {
+                self.violated("protocol", format!("no event asked for {command:?}"));
+            }
             Command::Note(_) => {}
             Command::Disconnect { worker, .. } => self.dismiss(worker, false),
             Command::DrainDone { worker } => self.dismiss(worker, true),

@@ -28,6 +28,7 @@ pub(super) fn event(event: &Event) -> String {
             format!("worker {worker} gives {ranges:?} of {stage} back under {token}")
         }
         Event::StageClosed { stage } => format!("{stage} closed"),
+        Event::SumArrived { .. } | Event::Exchange(_) => format!("{event:?}"),
         Event::Tick => "tick".to_owned(),
     }
 }
@@ -50,6 +51,7 @@ pub(super) fn command(command: &Command) -> String {
             format!("refuse {}:{} of {stage} step {step} from worker {worker}: {reason}", block.level, block.index)
         }
         Command::CompleteStep { stage, step } => format!("{stage} step {step} complete"),
+        Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => format!("{command:?}"),
         Command::Note(note) => format!("note on {}: {}", note.stage, note.text),
         Command::Disconnect { worker, reason } => format!("disconnect worker {worker}: {reason}"),
         Command::DrainDone { worker } => format!("let worker {worker} go"),

@@ -46,6 +46,7 @@ pub fn options(dir: &Path, trust: Trust) -> CoordinatorOptions {
         namespace_limits: Default::default(),
         running_jobs: 1,
         speculation: true,
+        reduce_scatter: Default::default(),
         admin: None,
         duty: Default::default(),
         checkpoint_every: Duration::from_secs(5),

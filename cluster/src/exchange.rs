@@ -1,0 +1,81 @@
+//! The events and commands of a reduce-scatter step, in which workers merge the partials among themselves.
+//!
+//! ```text
+//! StepReady ─▶ Compute ─▶ every shard reported ─▶ Reduce ─▶ every partition reduced ─▶ CompleteStep
+//!                              │                     │
+//!                              └─ a holder is lost ──┴─ or an owner fails ─▶ Abort ─▶ StepReady, with a higher number
+//! ```
+//!
+//! Shards are leased and counted as in any other step, but a worker reports only the digest of a partial and *holds* its bytes.
+//! When every shard is covered, each partition gets an *owner* among the holders, which fetches that partition of exactly the
+//! accepted partials. A lost holder takes its partials with it, so the step is aborted and computed again by the others.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::id::{Stage, Step, Token, WorkerId};
+
+/// The accepted partials of a step, by the worker that holds them.
+pub type PartialHolders = Arc<[(WorkerId, Vec<Range<u32>>)]>;
+
+/// An event of a reduce-scatter step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ExchangeEvent {
+    /// Begins a step, in place of [`crate::Event::StepReady`].
+    StepReady {
+        /// The partitions that need an owner.
+        partitions: Vec<u32>,
+    },
+    /// The result of a partition has arrived. Its bytes are used only if [`ExchangeCommand::AcceptResult`] follows.
+    Reduced {
+        /// The owner.
+        worker: WorkerId,
+        /// The token of its [`ExchangeCommand::Reduce`].
+        token: Token,
+        /// The partition.
+        partition: u32,
+    },
+    /// An owner could not fetch or reduce its partition.
+    Failed {
+        /// The owner.
+        worker: WorkerId,
+        /// The token of its [`ExchangeCommand::Reduce`].
+        token: Token,
+        /// The cause, for the job's log.
+        message: String,
+    },
+}
+
+/// A command of a reduce-scatter step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ExchangeCommand {
+    /// Asks a worker to merge and reduce a partition.
+    Reduce {
+        /// The owner.
+        worker: WorkerId,
+        /// The fencing token.
+        token: Token,
+        /// The partition.
+        partition: u32,
+        /// The partials to merge. They cover every shard exactly once.
+        holders: PartialHolders,
+    },
+    /// Keeps the result that has just arrived.
+    AcceptResult {
+        /// Its partition.
+        partition: u32,
+    },
+    /// Discards all results of the step. The driver begins it again under a higher step number.
+    Abort,
+}
+
+/// An [`ExchangeEvent`] or [`ExchangeCommand`] with the step that it belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExchangeMessage<T> {
+    /// The stage.
+    pub stage: Stage,
+    /// The step.
+    pub step: Step,
+    /// The event or command.
+    pub body: T,
+}

@@ -1,0 +1,244 @@
+//! A seeded simulation of reduce-scatter steps. Messages arrive in any order, twice or late, while workers die, drain, join,
+//! stall and fail. Every completed step must have merged every shard exactly once in every partition.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use sheaf_cluster::exchange::{ExchangeCommand, ExchangeEvent, ExchangeMessage, PartialHolders};
+use sheaf_cluster::{Command, Engine, Event, Millis, Options, Stage, StagePlan, Step, Term, Token, WorkerId};
+
+const SHARDS: u32 = 37;
+const STEPS: u32 = 6;
+
+/// Work that a worker has been given and not done yet.
+#[derive(Debug, Clone)]
+enum WorkerTask {
+    Prepare(Token),
+    Compute(Step, Token, Range<u32>),
+    Reduce(Step, Token, u32, PartialHolders),
+}
+
+/// The faults that the simulation met, over all seeds.
+#[derive(Debug, Default)]
+struct FaultCounts {
+    owners_killed: u32,
+    holders_drained: u32,
+    aborts: u32,
+    refused_sums: u32,
+}
+
+struct ExchangeWorld<'a> {
+    random: u64,
+    engine: Engine,
+    now: u64,
+    stage: Stage,
+    step: Step,
+    partitions: Vec<u32>,
+    joined: u64,
+    /// The partials that each live worker holds, by step and first shard.
+    held: BTreeMap<WorkerId, BTreeMap<(Step, u32), u32>>,
+    tasks: Vec<(WorkerId, WorkerTask)>,
+    /// Events that were delivered, and may be delivered again.
+    delivered: Vec<Event>,
+    /// The number of times that each shard was merged, for each result that an owner has computed.
+    computed: BTreeMap<(Token, u32), Vec<u32>>,
+    accepted: BTreeMap<u32, Vec<u32>>,
+    owners: BTreeSet<WorkerId>,
+    completed: u32,
+    /// Whether a worker was killed, or an owner made to fail, since the step began.
+    is_disturbed: bool,
+    counts: &'a mut FaultCounts,
+}
+
+impl ExchangeWorld<'_> {
+    fn draw(&mut self, bound: usize) -> usize {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.random >> 33) as usize % bound
+    }
+
+    fn wrap(&self, step: Step, body: ExchangeEvent) -> Event {
+        Event::Exchange(ExchangeMessage { stage: self.stage.clone(), step, body })
+    }
+
+    fn join(&mut self) {
+        self.joined += 1;
+        let worker = WorkerId(self.joined);
+        self.held.insert(worker, BTreeMap::new());
+        self.tell(Event::WorkerJoined { worker, threads: 1 });
+    }
+
+    fn begin_step(&mut self) {
+        self.step = self.step.next();
+        self.partitions = (0..7).filter(|partition| *partition == 0 || self.draw(4) > 0).collect();
+        (self.accepted, self.owners, self.is_disturbed) = Default::default();
+        self.tell(self.wrap(self.step, ExchangeEvent::StepReady { partitions: self.partitions.clone() }));
+    }
+
+    fn tell(&mut self, event: Event) {
+        let mut has_ended = false;
+        for command in self.engine.handle(event.clone(), Millis(self.now)) {
+            has_ended |= self.execute(&event, command);
+        }
+        if matches!(event, Event::SumArrived { .. } | Event::Exchange(_)) {
+            self.delivered.push(event);
+        }
+        if has_ended && self.completed < STEPS {
+            self.begin_step();
+        }
+    }
+
+    /// Returns whether the command ends the step.
+    fn execute(&mut self, event: &Event, command: Command) -> bool {
+        match command {
+            Command::OpenStage { worker, token, .. } => self.tasks.push((worker, WorkerTask::Prepare(token))),
+            Command::Compute { worker, step, token, ranges, .. } => {
+                self.tasks.extend(ranges.into_iter().map(|range| (worker, WorkerTask::Compute(step, token, range))));
+            }
+            Command::Exchange(ExchangeMessage { step, body, .. }) => {
+                assert_eq!(step, self.step);
+                match (body, event) {
+                    (ExchangeCommand::Reduce { worker, token, partition, holders }, _) => {
+                        assert!(self.held.contains_key(&worker), "worker {worker} is gone and is made an owner");
+                        self.owners.insert(worker);
+                        self.tasks.push((worker, WorkerTask::Reduce(step, token, partition, holders)));
+                    }
+                    (
+                        ExchangeCommand::AcceptResult { partition },
+                        Event::Exchange(ExchangeMessage { body: ExchangeEvent::Reduced { token, .. }, .. }),
+                    ) => {
+                        let result = self.computed[&(*token, partition)].clone();
+                        assert_eq!(self.accepted.insert(partition, result), None, "a partition was accepted twice");
+                    }
+                    (ExchangeCommand::Abort, _) => {
+                        assert!(self.is_disturbed, "a step was aborted without a fault");
+                        self.counts.aborts += 1;
+                        return true;
+                    }
+                    other => panic!("{other:?}"),
+                }
+            }
+            Command::CompleteStep { step, .. } => {
+                assert_eq!((step, self.accepted.keys().copied().collect::<Vec<_>>()), (self.step, self.partitions.clone()));
+                assert!(self.accepted.values().all(|counts| *counts == [1; SHARDS as usize]), "{:?}", self.accepted);
+                self.completed += 1;
+                return true;
+            }
+            Command::DrainDone { worker } => self.remove(worker),
+            Command::RefuseSum { .. } => self.counts.refused_sums += 1,
+            Command::AcceptSum { .. } | Command::StartJob { .. } | Command::Note(_) => {}
+            other => panic!("{other:?}"),
+        }
+        false
+    }
+
+    fn remove(&mut self, worker: WorkerId) {
+        self.held.remove(&worker);
+        self.tasks.retain(|(owner, _)| *owner != worker);
+    }
+
+    fn work(&mut self, worker: WorkerId, task: WorkerTask) {
+        let stage = self.stage.clone();
+        let event = match task {
+            WorkerTask::Prepare(token) => Event::Prepared { worker, stage, token },
+            WorkerTask::Compute(step, token, range) => {
+                self.held.get_mut(&worker).unwrap().insert((step, range.start), range.end);
+                Event::SumArrived { worker, stage, step, token, range, digest: 0 }
+            }
+            WorkerTask::Reduce(step, token, partition, holders) => {
+                let (mut counts, mut is_missing) = (vec![0; SHARDS as usize], false);
+                for (holder, range) in holders.iter().flat_map(|(holder, ranges)| ranges.iter().map(move |range| (holder, range)))
+                {
+                    is_missing |= self.held.get(holder).is_none_or(|held| !held.contains_key(&(step, range.start)));
+                    range.clone().for_each(|shard| counts[shard as usize] += 1);
+                }
+                assert!(!is_missing || self.is_disturbed || step != self.step, "a holder was released too early");
+                if is_missing || self.draw(60) == 0 {
+                    self.is_disturbed |= step == self.step;
+                    self.wrap(step, ExchangeEvent::Failed { worker, token, message: "unreachable".into() })
+                } else {
+                    self.computed.insert((token, partition), counts);
+                    self.wrap(step, ExchangeEvent::Reduced { worker, token, partition })
+                }
+            }
+        };
+        self.tell(event);
+    }
+
+    /// Lets one random thing happen.
+    fn run_round(&mut self, has_faults: bool) {
+        let pick = self.draw(self.held.len().max(1));
+        match (self.draw(if has_faults { 100 } else { 80 }), self.held.keys().nth(pick).copied()) {
+            (_, None) | (80..=82, _) => self.join(),
+            (83, Some(worker)) => {
+                self.counts.owners_killed += u32::from(self.owners.contains(&worker));
+                self.is_disturbed = true;
+                self.remove(worker);
+                self.tell(Event::WorkerLost { worker, reason: "killed".into() });
+            }
+            (84, Some(worker)) => {
+                self.counts.holders_drained += u32::from(self.owners.contains(&worker));
+                self.tell(Event::DrainRequested { worker });
+            }
+            (85..=92, _) => {
+                let index = self.draw(self.delivered.len());
+                self.tell(self.delivered[index].clone());
+            }
+            (93.., _) => {
+                self.now += 400;
+                self.tell(Event::Tick);
+            }
+            _ if self.tasks.is_empty() => self.join(),
+            _ => {
+                let index = self.draw(self.tasks.len());
+                let (worker, task) = self.tasks.swap_remove(index);
+                self.work(worker, task);
+            }
+        }
+    }
+}
+
+fn simulate(seed: u64, counts: &mut FaultCounts) {
+    // Random deaths must not condemn a shard here, and silence is not simulated.
+    let options = Options { heartbeat_timeout: Millis(1 << 40), max_attempts: 1_000, ..Options::default() };
+    let stage = Stage { job: "job".into(), number: seed as u32 % 3 };
+    let mut world = ExchangeWorld {
+        random: seed,
+        engine: Engine::new(options, Term(1)),
+        now: 0,
+        stage: stage.clone(),
+        step: Step(0),
+        partitions: Vec::new(),
+        joined: 0,
+        held: BTreeMap::new(),
+        tasks: Vec::new(),
+        delivered: Vec::new(),
+        computed: BTreeMap::new(),
+        accepted: BTreeMap::new(),
+        owners: BTreeSet::new(),
+        completed: 0,
+        is_disturbed: false,
+        counts,
+    };
+    (0..=seed % 8).for_each(|_| world.join());
+    let (job, namespace) = (stage.job.clone(), "default".to_owned());
+    world.tell(Event::JobQueued { job, namespace, priority: 0, deadline: None, submitted: Millis(0) });
+    world.tell(Event::StageOpened { stage, plan: StagePlan::tasks(SHARDS) });
+    world.begin_step();
+    for round in 0..5_000 {
+        if world.completed == STEPS {
+            return;
+        }
+        world.run_round(round < 1_000);
+    }
+    panic!("seed {seed}: only {} steps were completed", world.completed);
+}
+
+#[test]
+fn every_partition_merges_every_shard_once_through_kills_drains_and_joins() {
+    let mut counts = FaultCounts::default();
+    (0..400).for_each(|seed| simulate(seed, &mut counts));
+    let FaultCounts { owners_killed, holders_drained, aborts, refused_sums } = counts;
+    assert!([owners_killed, holders_drained, aborts, refused_sums].iter().all(|count| *count >= 50), "{counts:?}");
+}

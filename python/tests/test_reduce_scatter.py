@@ -1,0 +1,42 @@
+"""Large steps on four workers: the workers merge the partials, and the model is that of one worker."""
+
+import numpy as np
+import pandas as pd
+from program import Case
+
+
+class ReduceScatter(Case):
+    def train_on_one_and_four(self, rows, **sections):
+        """Returns the training phase of a run on four workers, after comparing its model with that of one worker."""
+        rows.to_parquet(self.folder / "rows.parquet", index=False, row_group_size=len(rows) // 12)
+        self.write(
+            "job",
+            tables={"rows": "rows.parquet"},
+            columns={"target": "y"},
+            evaluate={"metrics": ["log_loss"]},
+            **sections,
+        )
+        one, four = (self.ask(f"run job.yaml --workers {count} --threads 1 --speculation off") for count in (1, 4))
+        self.assertEqual(four["model"]["sha256"], one["model"]["sha256"])
+        training = next(phase for phase in four["work"] if phase["phase"] == "train")
+        self.assertEqual(len(training["shards"]), 4)
+        return training
+
+    def test_the_coordinator_receives_each_gradient_once(self):
+        rng, slots = np.random.default_rng(1), 1 << 17
+        rows = pd.DataFrame({"a": rng.integers(0, 5000, 12_000), "b": rng.integers(0, 90, 12_000)})
+        rows["y"] = (np.sin(rows.a) + np.cos(rows.b) + rng.normal(size=len(rows)) > 0).astype("int8")
+        features = [{"hash": {"columns": ["a", "b"], "size": slots}}]
+        train = {"algorithm": "logistic_regression", "max_iterations": 2}
+        training = self.train_on_one_and_four(rows, shard_rows=1000, features=features, train=train)
+        # The first step has two vectors. Four workers that sent their own partials would send at least four per step.
+        self.assertLess(training["bytes_sent"], 1.1 * 8 * slots * (training["steps"]["count"] + 1))
+
+    def test_the_coordinator_receives_splits_instead_of_histograms(self):
+        rng = np.random.default_rng(2)
+        rows = pd.DataFrame(rng.normal(size=(48_000, 90)).astype("float32")).add_prefix("x")
+        rows["y"] = (rows.x0 * rows.x1 + rows.x77 + rng.normal(size=len(rows)) > 0).astype("int8")
+        train = {"algorithm": "gradient_boosting", "task": "binary", "trees": 2}
+        training = self.train_on_one_and_four(rows, shard_rows=4000, train=train)
+        # The sample for the bins alone has more than one byte per value.
+        self.assertLess(training["bytes_sent"], rows.size / 4)

@@ -1,0 +1,67 @@
+//! Rows about reduce-scatter: an owner that is killed in the middle of a step, and a worker that the others cannot reach.
+
+use std::net::TcpListener;
+
+use super::{Case, Figures, Work, same};
+use crate::cluster::{Cluster, Launch, Setup};
+
+/// The warnings that these rows cause.
+const EXPECTED_WARNINGS: &[&str] = &[" lost", "computed again", "reduce-scatter failed twice", "disconnected", "shard failed"];
+
+/// Starts three workers that exchange every step.
+fn start_cluster(case: &Case, work: &Work) -> Cluster {
+    let mut cluster =
+        Cluster::start(&case.program, Setup::workers(3).slow().equal().coordinator(&["--reduce-scatter", "always"]));
+    cluster.announce(EXPECTED_WARNINGS);
+    work.write(cluster.folder());
+    cluster
+}
+
+/// Starts a fourth worker that advertises another loopback address than it listens on, and returns a listener at that address.
+fn start_misadvertised_worker(cluster: &mut Cluster) -> TcpListener {
+    let (decoy, port) = loop {
+        let decoy = TcpListener::bind("127.0.0.2:0").unwrap();
+        let port = decoy.local_addr().unwrap().port();
+        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            break (decoy, port);
+        }
+    };
+    let arguments = ["--listen", &format!("127.0.0.1:{port}"), "--advertise", "127.0.0.2"].map(str::to_owned).to_vec();
+    cluster.start_worker_with(4, Launch { arguments, ..Launch::default() });
+    cluster.wait_joined(4);
+    decoy
+}
+
+/// Kills an owner with SIGKILL while it is fetching partials. A holder that never answers keeps the step open until then.
+pub fn owner_killed(case: &Case) -> Figures {
+    let work = Work::longer();
+    let (undisturbed, mut cluster) = (work.undisturbed(case), start_cluster(case, &work));
+    let decoy = start_misadvertised_worker(&mut cluster);
+    decoy.set_nonblocking(true).unwrap();
+    let job = cluster.submit("job.yaml", &[]);
+    let _fetching = cluster.until("an owner to fetch from the fourth worker", |_| decoy.accept().ok());
+    cluster.kill_worker(1);
+    cluster
+        .until("the step to be aborted", |cluster| cluster.log().contains("left before it reduced its partition").then_some(()));
+    cluster.kill_worker(4);
+    let shown = cluster.wait_end(&job);
+    same(&cluster, &shown, &undisturbed);
+    cluster.finish();
+    vec!["an owner was killed in mid-step; the step was repeated, and the model and losses are the undisturbed ones".to_owned()]
+}
+
+/// The other workers cannot connect to one worker. The coordinator merges the partials instead.
+pub fn peer_unreachable(case: &Case) -> Figures {
+    let work = Work::longer();
+    let (undisturbed, mut cluster) = (work.undisturbed(case), start_cluster(case, &work));
+    drop(start_misadvertised_worker(&mut cluster));
+    let job = cluster.submit("job.yaml", &[]);
+    let shown = cluster.wait_end(&job);
+    same(&cluster, &shown, &undisturbed);
+    let log = cluster.log();
+    assert!(log.contains("the worker at 127.0.0.2:") && log.contains("reduce-scatter failed twice"), "{}", cluster.logs());
+    let repeated = log.matches("is computed again").count();
+    assert!(repeated <= 10, "{repeated} steps were repeated");
+    cluster.finish();
+    vec![format!("{repeated} steps were repeated; the model and losses are the undisturbed ones")]
+}

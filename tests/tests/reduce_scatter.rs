@@ -1,0 +1,35 @@
+//! Reduce-scatter between real workers: trees keep their bits through a join, a kill and a new coordinator.
+
+use std::path::Path;
+
+use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
+
+const JOB: &str = "version: 1
+name: trees
+seed: 3
+shard_rows: 256
+tables: {rows: data/}
+prepare: SELECT id, amount, age, price, city, id % 7 AS zone, id % 101 AS lot, amount * age AS product, label FROM rows
+columns: {target: label, key: id}
+train: {algorithm: gradient_boosting, task: binary, trees: 12, max_leaves: 40, min_samples_leaf: 5, colsample_bytree: 0.6}
+";
+
+#[test]
+fn trees_of_owners_survive_a_kill_a_join_and_a_new_coordinator() {
+    let write_job = |folder: &Path| {
+        write_parts(&folder.join("data"), 11, 9_000);
+        std::fs::write(folder.join("job.yaml"), JOB).expect("the folder is writable");
+    };
+    let alone = Sheaf::new(PROGRAM);
+    write_job(alone.folder());
+    let undisturbed = alone.run_job("job.yaml", "store", &["--workers", "1"]).sha256();
+    let setup = Setup::workers(2).slow().coordinator(&["--checkpoint-every", "200ms", "--reduce-scatter", "always"]);
+    let mut cluster = Cluster::start(Path::new(PROGRAM), setup);
+    cluster.announce(&["computed again", "reduce-scatter failed twice"]);
+    write_job(cluster.folder());
+    assert_eq!(cluster.train_through_faults("job.yaml", [8, 40]), undisturbed);
+    assert!(cluster.log().contains("is computed again"), "no step lost an owner:\n{}", cluster.logs());
+    cluster.finish();
+}

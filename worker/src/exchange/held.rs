@@ -1,0 +1,71 @@
+//! The partials of a reduce-scatter step that this worker has computed. They stay here, split and encoded, until the stage moves
+//! on to a later step.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use sheaf_runtime::memory::Grant;
+use tonic::Status;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::lock;
+use crate::cache::ShardCache;
+
+/// The partial of a range of shards, with one encoded piece per partition.
+#[derive(Debug)]
+pub struct SplitPartial {
+    pub(crate) shards: Range<u32>,
+    /// Empty if the shards have no rows of interest.
+    pub(crate) pieces: Vec<Option<Bytes>>,
+}
+
+impl SplitPartial {
+    /// Returns a hash of all pieces. The coordinator compares it when two workers have computed the same shards.
+    pub(crate) fn compute_digest(&self) -> u64 {
+        self.pieces.iter().fold(0, |seed, piece| xxh3_64_with_seed(piece.as_deref().unwrap_or_default(), seed))
+    }
+}
+
+/// The partials of the latest step of one stage.
+#[derive(Default)]
+pub(crate) struct HeldPartials(Mutex<StepPartials>);
+
+#[derive(Default)]
+struct StepPartials {
+    step: u64,
+    /// The key is the start and the end of the shard range.
+    pieces: BTreeMap<(u32, u32), Vec<Option<Bytes>>>,
+    grants: Vec<Grant>,
+}
+
+impl HeldPartials {
+    /// Drops the partials of all earlier steps.
+    pub(crate) fn advance_to(&self, step: u64) {
+        let mut held = lock(&self.0);
+        if held.step < step {
+            *held = StepPartials { step, ..StepPartials::default() };
+        }
+    }
+
+    /// Keeps a partial, unless its step is over.
+    pub(crate) fn insert(&self, step: u64, partial: SplitPartial, cache: &ShardCache) {
+        // This is not a grant for work under way. Other work would wait for that, and the step may need such work to end.
+        let grant = cache.make_room(partial.pieces.iter().flatten().map(|piece| piece.len() as u64).sum());
+        let mut held = lock(&self.0);
+        if held.step == step {
+            held.pieces.insert((partial.shards.start, partial.shards.end), partial.pieces);
+            held.grants.extend(grant);
+        }
+    }
+
+    /// Returns one partition of the partial of a range, or `None` if that partition is empty.
+    pub(super) fn find_piece(&self, step: u64, shards: &Range<u32>, partition: u32) -> Result<Option<Bytes>, Status> {
+        let held = lock(&self.0);
+        let pieces = held.pieces.get(&(shards.start, shards.end)).filter(|_| held.step == step);
+        let pieces =
+            pieces.ok_or_else(|| Status::not_found(format!("it holds no partial of shards {shards:?} for step {step}")))?;
+        Ok(pieces.get(partition as usize).cloned().flatten())
+    }
+}

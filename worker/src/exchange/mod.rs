@@ -1,0 +1,69 @@
+//! Traffic between workers during training: reduce-scatter of partials, and the relay of large broadcasts.
+//!
+//! | file | content |
+//! |---|---|
+//! | `held.rs` | the split partials that this worker keeps until their step ends |
+//! | `owner.rs` | fetches, merges and reduces one partition |
+//! | `peers.rs` | the addresses of other workers, and the connections to them |
+//! | `relay.rs` | fetches a broadcast in pieces from other workers |
+//! | `service.rs` | the gRPC service that other workers call |
+
+mod held;
+mod owner;
+mod peers;
+mod relay;
+mod service;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use sheaf_cluster::id::Stage;
+use sheaf_runtime::connect::Trust;
+
+pub(crate) use self::held::HeldPartials;
+pub use self::held::SplitPartial;
+pub(crate) use self::owner::OwnerCaches;
+use self::peers::PeerDirectory;
+use self::relay::RelayCache;
+use crate::session::Client;
+
+/// The exchange state of one membership in the cluster. Worker numbers and step numbers mean nothing after it has ended.
+pub(crate) struct WorkerExchange {
+    /// This worker's number.
+    worker: u64,
+    /// The data connection to the coordinator.
+    client: Client,
+    pub(crate) peers: PeerDirectory,
+    relay: RelayCache,
+    stages: Mutex<BTreeMap<Stage, Arc<HeldPartials>>>,
+}
+
+impl WorkerExchange {
+    /// Returns the partials of a stage, which other workers can fetch until [`WorkerExchange::close_stage`].
+    pub(crate) fn open_stage(&self, stage: &Stage) -> Arc<HeldPartials> {
+        Arc::clone(lock(&self.stages).entry(stage.clone()).or_default())
+    }
+
+    pub(crate) fn close_stage(&self, stage: &Stage) {
+        lock(&self.stages).remove(stage);
+    }
+}
+
+/// Connects the peer service, which lives as long as the process, to the current [`WorkerExchange`]. It is cheap to clone.
+#[derive(Clone, Default)]
+pub struct ExchangeEndpoint(Arc<Mutex<Weak<WorkerExchange>>>);
+
+impl ExchangeEndpoint {
+    /// Creates the state of a new membership and serves it from now on.
+    pub(crate) fn begin(&self, worker: u64, client: Client, trust: Trust) -> Arc<WorkerExchange> {
+        let (peers, relay, stages) = (PeerDirectory::new(trust), RelayCache::default(), Mutex::default());
+        let exchange = Arc::new(WorkerExchange { worker, client, peers, relay, stages });
+        *lock(&self.0) = Arc::downgrade(&exchange);
+        exchange
+    }
+}
+
+/// Locks a mutex whose value stays valid even if a thread panicked with it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

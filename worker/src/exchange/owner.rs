@@ -1,0 +1,154 @@
+//! The owner of a partition: fetches its piece of every accepted partial, merges the pieces, and reduces them to a result.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, TryStreamExt as _};
+use sheaf_learn::program::reduce_scatter::ErasedOwnerCache;
+use sheaf_learn::shared_merger::SharedMerger;
+use sheaf_proto::v1;
+use sheaf_records::fault::Fault;
+use sheaf_runtime::memory::Grant;
+use tonic::Status;
+
+use super::{HeldPartials, WorkerExchange, lock};
+use crate::fetch;
+use crate::stage::{Bench, retryable};
+use crate::steps::Steps;
+
+/// The number of holders that an owner reads from at once.
+const CONCURRENT_HOLDERS: usize = 16;
+/// Pieces up to this size are merged where they arrive, because a change of threads would take longer.
+const INLINE_MERGE_BYTES: usize = 16 << 10;
+/// The number of steps after which the cache of an unused partition is dropped. The partition has probably moved.
+const MAX_IDLE_STEPS: u64 = 256;
+
+/// The caches of the partitions that this worker owns in one stage.
+#[derive(Default)]
+pub(crate) struct OwnerCaches(Mutex<BTreeMap<u32, PartitionCache>>);
+
+struct PartitionCache {
+    last_step: u64,
+    cache: ErasedOwnerCache,
+    _grant: Option<Grant>,
+}
+
+impl OwnerCaches {
+    pub(crate) fn clear(&self) {
+        lock(&self.0).clear();
+    }
+
+    /// Takes the cache of a partition. A reduction from an aborted step may still run, and then one of the two finds none.
+    fn take(&self, partition: u32) -> ErasedOwnerCache {
+        lock(&self.0).remove(&partition).map(|entry| entry.cache).unwrap_or_default()
+    }
+
+    fn put(&self, partition: u32, entry: PartitionCache) {
+        let (mut caches, step) = (lock(&self.0), entry.last_step);
+        caches.retain(|_, other| other.last_step + MAX_IDLE_STEPS > step);
+        if caches.get(&partition).is_none_or(|other| other.last_step < step) {
+            caches.insert(partition, entry);
+        }
+    }
+}
+
+impl WorkerExchange {
+    /// Carries out a `Reduce` command and returns the encoded result.
+    pub(crate) async fn reduce(
+        &self,
+        order: &v1::Reduce,
+        steps: Arc<Steps>,
+        held: &HeldPartials,
+        bench: &Bench,
+    ) -> Result<Vec<u8>, Fault> {
+        let request = match order.request_key.as_str() {
+            "" => order.request.clone(),
+            key => fetch::document(&self.client, key, bench.piece_bytes())
+                .await
+                .map_err(|status| retryable(&format!("fetch the request: {}", status.message())))?,
+        };
+        let merger = Arc::new(SharedMerger::new(steps.count_shards(), steps.program().exchange()));
+        // Each owner starts with the holders after itself, so that not all of them read from the same worker at once.
+        let (before, after) = order.holders.split_at(order.holders.partition_point(|holder| holder.worker < self.worker));
+        let merges = after.iter().chain(before).map(|holder| async {
+            let pieces = self.fetch_pieces(order, holder, held).await;
+            let pieces =
+                pieces.map_err(|status| retryable(&format!("read from worker {}: {}", holder.worker, status.message())))?;
+            let is_small =
+                pieces.iter().filter_map(|(_, piece)| piece.as_ref()).map(Bytes::len).sum::<usize>() <= INLINE_MERGE_BYTES;
+            let (steps, merger) = (Arc::clone(&steps), Arc::clone(&merger));
+            let merge = move || {
+                pieces.into_iter().try_for_each(|(shards, piece)| {
+                    let partial = piece.map(|bytes| steps.program().read(&bytes)).transpose()?;
+                    Ok(merger.insert(shards, partial, |left, right| steps.program().merge(left, right))?)
+                })
+            };
+            if is_small { merge() } else { run_on_pool(bench, merge).await }
+        });
+        let merges = futures::stream::iter(merges.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_HOLDERS);
+        merges.try_collect::<()>().await?;
+        let total = if order.holders.is_empty() { None } else { merger.take_total()? };
+        let (chapters, shard_cache, partition, last_step) =
+            (steps.lock_chapters().await, bench.cache.clone(), order.partition, order.step);
+        let reduce = move || {
+            let exchanger = steps.program().exchanger().ok_or_else(|| Fault::internal("the program has no reduce-scatter"))?;
+            let mut cache = steps.owner_caches.take(partition);
+            let result = exchanger.reduce_partition(&request, chapters.chapters(), total, &mut cache)?;
+            let _grant = shard_cache.make_room(cache.bytes() as u64);
+            steps.owner_caches.put(partition, PartitionCache { last_step, cache, _grant });
+            Ok(result)
+        };
+        run_on_pool(bench, reduce).await
+    }
+
+    /// Returns this owner's piece of each accepted partial of one holder.
+    async fn fetch_pieces(
+        &self,
+        order: &v1::Reduce,
+        holder: &v1::PartialHolder,
+        held: &HeldPartials,
+    ) -> Result<Vec<(Range<u32>, Option<Bytes>)>, Status> {
+        let ranges = holder.ranges.iter().map(|range| range.start..range.end);
+        if holder.worker == self.worker {
+            return ranges
+                .map(|range| held.find_piece(order.step, &range, order.partition).map(|piece| (range, piece)))
+                .collect();
+        }
+        let (stage, step, partition) = (order.stage.clone(), order.step, order.partition);
+        let request = v1::FetchPartialsRequest { stage, step, partition, ranges: holder.ranges.clone() };
+        let mut batches = self.peers.connect(holder.worker).await?.fetch_partials(request).await?.into_inner();
+        let (mut pieces, mut unfinished) = (Vec::new(), BytesMut::new());
+        while let Some(batch) = batches.message().await? {
+            for value in batch.values {
+                if value.more == 0 && unfinished.is_empty() {
+                    pieces.push(value.present.then_some(value.value));
+                    continue;
+                }
+                unfinished.reserve(value.value.len() + value.more as usize);
+                unfinished.extend_from_slice(&value.value);
+                if value.more == 0 {
+                    pieces.push(Some(unfinished.split().freeze()));
+                }
+            }
+        }
+        if pieces.len() != holder.ranges.len() {
+            return Err(Status::data_loss(format!("it sent {} of {} partials", pieces.len(), holder.ranges.len())));
+        }
+        Ok(ranges.zip(pieces).collect())
+    }
+}
+
+async fn run_on_pool<T: Send + 'static>(
+    bench: &Bench,
+    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+) -> Result<T, Fault> {
+    let (send, done) = tokio::sync::oneshot::channel();
+    bench.pool.spawn(move || {
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+        // Nobody waits for the result if the step has ended meanwhile.
+        let _ = send.send(result.unwrap_or_else(|_| Err(retryable("the reduction panicked; see the worker's log"))));
+    });
+    done.await.map_err(|_| retryable("the compute pool is gone"))?
+}

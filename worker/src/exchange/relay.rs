@@ -1,0 +1,108 @@
+//! Large broadcasts: step messages, chapters and work documents.
+//!
+//! Every worker fetches a given piece from the same relay, a worker that is chosen by the value's key and the piece's position.
+//! The relay reads the piece from the coordinator once and caches it. The coordinator therefore sends each value about once, and
+//! each worker sends and receives about its size. When a relay fails, the piece comes from the coordinator.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, TryStreamExt as _};
+use sheaf_proto::v1;
+use tokio::sync::OnceCell;
+use tonic::{Code, Status};
+use tracing::debug;
+
+use super::{WorkerExchange, lock};
+use crate::fetch;
+
+/// The first bytes of a value come from the coordinator, together with its size.
+const HEAD_BYTES: u64 = 16 << 10;
+/// The size of a relayed piece.
+const PIECE_BYTES: u64 = 256 << 10;
+/// The number of pieces that one worker fetches at once.
+const CONCURRENT_PIECES: usize = 16;
+/// The number of pieces that a relay caches. Workers fetch pieces in the same order, so few are needed.
+const CACHED_PIECES: usize = 64;
+/// The time after which a piece is fetched from the coordinator instead of its relay.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pieces that this worker has relayed most recently, oldest first.
+#[derive(Default)]
+pub(super) struct RelayCache(Mutex<VecDeque<CachedPiece>>);
+
+struct CachedPiece {
+    key: String,
+    offset: u64,
+    bytes: Arc<OnceCell<Bytes>>,
+}
+
+impl RelayCache {
+    fn find_or_insert(&self, key: &str, offset: u64) -> Arc<OnceCell<Bytes>> {
+        let mut pieces = lock(&self.0);
+        if let Some(piece) = pieces.iter().find(|piece| piece.offset == offset && piece.key == key) {
+            return Arc::clone(&piece.bytes);
+        }
+        if pieces.len() == CACHED_PIECES {
+            pieces.pop_front();
+        }
+        let bytes = Arc::default();
+        pieces.push_back(CachedPiece { key: key.to_owned(), offset, bytes: Arc::clone(&bytes) });
+        bytes
+    }
+}
+
+impl WorkerExchange {
+    /// Fetches a value that many workers need. Without relays it comes from the coordinator, in pieces of `most` bytes.
+    pub(crate) async fn fetch_broadcast(&self, key: &str, most: usize) -> Result<Bytes, Status> {
+        let relays = self.peers.list();
+        if relays.len() < 2 {
+            return fetch::document(&self.client, key, most).await;
+        }
+        let (head, size) = fetch::document_piece(&self.client, key, v1::Piece { from: 0, most: HEAD_BYTES }).await?;
+        let first_relay = xxhash_rust::xxh3::xxh3_64(key.as_bytes()) as u32 as usize;
+        let offsets = (head.len() as u64..size).step_by(PIECE_BYTES as usize).enumerate();
+        let fetches = offsets.map(|(index, offset)| self.fetch_piece(relays[(first_relay + index) % relays.len()], key, offset));
+        let mut pieces = futures::stream::iter(fetches.collect::<Vec<_>>()).buffered(CONCURRENT_PIECES);
+        let mut value = BytesMut::with_capacity(size as usize);
+        value.extend_from_slice(&head);
+        while let Some(piece) = pieces.try_next().await? {
+            value.extend_from_slice(&piece);
+        }
+        fetch::verify(value.freeze(), key)
+    }
+
+    /// Returns a piece from the cache, after reading it from the coordinator if it is not there.
+    pub(super) async fn relay_piece(&self, key: &str, offset: u64) -> Result<Bytes, Status> {
+        let cached = self.relay.find_or_insert(key, offset);
+        cached.get_or_try_init(|| self.read_piece(key, offset)).await.cloned()
+    }
+
+    async fn fetch_piece(&self, relay: u64, key: &str, offset: u64) -> Result<Bytes, Status> {
+        if relay == self.worker {
+            return self.relay_piece(key, offset).await;
+        }
+        if self.peers.can_relay(relay) {
+            let relayed = tokio::time::timeout(RELAY_TIMEOUT, async {
+                let request = v1::RelayPieceRequest { key: key.to_owned(), offset };
+                self.peers.connect(relay).await?.relay_piece(request).await
+            });
+            match relayed.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("it did not answer in time"))) {
+                Ok(response) => return Ok(response.into_inner().piece),
+                // The value is gone because its step has ended, which is not the relay's fault.
+                Err(status) if status.code() == Code::NotFound => return Err(status),
+                Err(status) => {
+                    debug!(relay, error = status.message(), "a relay failed; reading from the coordinator");
+                    self.peers.record_relay_failure(relay);
+                }
+            }
+        }
+        self.read_piece(key, offset).await
+    }
+
+    async fn read_piece(&self, key: &str, offset: u64) -> Result<Bytes, Status> {
+        Ok(fetch::document_piece(&self.client, key, v1::Piece { from: offset, most: PIECE_BYTES }).await?.0)
+    }
+}

@@ -1,0 +1,66 @@
+//! The gRPC service through which workers read each other's partials and relayed pieces.
+
+use std::sync::Arc;
+
+use sheaf_proto::MAX_MESSAGE_BYTES;
+use sheaf_proto::convert::StageOf;
+use sheaf_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
+use sheaf_proto::v1::{self, BlockValue};
+use tonic::{Request, Response, Status};
+
+use super::{ExchangeEndpoint, WorkerExchange, lock};
+use crate::metrics::Metrics;
+use crate::push::batch_values;
+use crate::stage::Bench;
+
+/// Serves the current [`WorkerExchange`].
+pub(crate) struct ExchangeService {
+    endpoint: ExchangeEndpoint,
+    metrics: Metrics,
+    piece_bytes: usize,
+}
+
+impl ExchangeEndpoint {
+    /// Returns the service for the worker's port.
+    pub(crate) fn create_service(&self, bench: &Bench) -> PeerServiceServer<ExchangeService> {
+        let service =
+            ExchangeService { endpoint: self.clone(), metrics: bench.metrics.clone(), piece_bytes: bench.upload_bytes() };
+        PeerServiceServer::new(service).max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+}
+
+impl ExchangeService {
+    fn find_exchange(&self) -> Result<Arc<WorkerExchange>, Status> {
+        lock(&self.endpoint.0).upgrade().ok_or_else(|| Status::unavailable("it is not in the cluster"))
+    }
+}
+
+#[tonic::async_trait]
+impl PeerService for ExchangeService {
+    type FetchPartialsStream = tokio_stream::Iter<std::vec::IntoIter<Result<v1::FetchPartialsResponse, Status>>>;
+
+    async fn fetch_partials(
+        &self,
+        request: Request<v1::FetchPartialsRequest>,
+    ) -> Result<Response<Self::FetchPartialsStream>, Status> {
+        let v1::FetchPartialsRequest { stage, step, partition, ranges } = request.into_inner();
+        let StageOf(stage) = stage.try_into()?;
+        let held = lock(&self.find_exchange()?.stages).get(&stage).cloned();
+        let held = held.ok_or_else(|| Status::not_found(format!("it has closed stage {stage}")))?;
+        let mut values = Vec::with_capacity(ranges.len());
+        for range in ranges {
+            let piece = held.find_piece(step, &(range.start..range.end), partition)?;
+            values.push(BlockValue { present: piece.is_some(), value: piece.unwrap_or_default(), ..BlockValue::default() });
+        }
+        self.metrics.sent_to_peer(values.iter().map(|value| value.value.len()).sum());
+        let batches = batch_values(values, self.piece_bytes).into_iter().map(|values| Ok(v1::FetchPartialsResponse { values }));
+        Ok(Response::new(tokio_stream::iter(batches.collect::<Vec<_>>())))
+    }
+
+    async fn relay_piece(&self, request: Request<v1::RelayPieceRequest>) -> Result<Response<v1::RelayPieceResponse>, Status> {
+        let v1::RelayPieceRequest { key, offset } = request.into_inner();
+        let piece = self.find_exchange()?.relay_piece(&key, offset).await?;
+        self.metrics.sent_to_peer(piece.len());
+        Ok(Response::new(v1::RelayPieceResponse { piece }))
+    }
+}
