@@ -3,6 +3,7 @@
 //! column ([`value`]). An empty field is null, quoted or not.
 
 mod blocks;
+mod decoder;
 mod guess;
 mod header;
 mod layout;
@@ -15,9 +16,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
-use arrow::csv::ReaderBuilder;
-use arrow::csv::reader::Decoder;
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::error::ArrowError;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -32,6 +31,7 @@ use crate::rowwise::BATCH_ROWS;
 use crate::stores::Stores;
 use crate::types::{self, ColumnSpec};
 use blocks::Common;
+use decoder::{FieldDecoder, decoder};
 pub(crate) use guess::Guess;
 use header::{Names, names};
 pub use packing::Packing;
@@ -299,31 +299,13 @@ pub(crate) fn batch_rows(columns: usize) -> usize {
     (BATCH_FIELDS / columns.max(1)).clamp(1, BATCH_ROWS)
 }
 
-/// Cuts text into fields; `header` says whether it begins with the names of its columns.
-fn decoder(names: &[String], options: &CsvOptions, header: bool) -> Decoder {
-    let field = |name: &String| Field::new(name, DataType::Utf8, true);
-    let schema = Arc::new(Schema::new(names.iter().map(field).collect::<Vec<_>>()));
-    let mut decoder = ReaderBuilder::new(schema)
-        .with_delimiter(options.delimiter.map_or(b',', |delimiter| delimiter as u8))
-        .with_quote(options.quote.map_or(b'"', |quote| quote as u8))
-        .with_header(header)
-        .with_batch_size(batch_rows(names.len()));
-    if let Some(escape) = options.escape {
-        decoder = decoder.with_escape(escape as u8);
-    }
-    if let Some(comment) = options.comment {
-        decoder = decoder.with_comment(comment as u8);
-    }
-    decoder.build_decoder()
-}
-
 /// One file as batches of text columns.
 pub(crate) struct Text {
     file: PinnedFile,
     names: Vec<String>,
     warnings: Vec<String>,
     options: CsvOptions,
-    decoder: Decoder,
+    decoder: FieldDecoder,
     bytes: BoxStream<'static, Result<Bytes, DataError>>,
     pending: Bytes,
     record: u64,

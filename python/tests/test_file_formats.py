@@ -190,3 +190,20 @@ class AccountingNegatives(FormatCase):
     def test_text_with_a_footnote_gets_no_warning(self):
         self.put("notes.csv", "id,note\n1,(1)\n2,late\n3,paid\n")
         self.assertNotIn("warnings", self.ask("data schema notes.csv"))
+
+
+class Encodings(FormatCase):
+    def test_a_character_that_a_separator_splits_is_invalid(self):
+        # Without the separator, the Latin-1 bytes of these two characters are the UTF-8 bytes of one.
+        self.put("reordered/a.csv", "b,a\nx,y\n")
+        for path, table, rows in [
+            ("fields.csv", "fields.csv", "Ã,©"),
+            ("quoted.csv", "quoted.csv", '"Ã","©"'),
+            ("lines.csv", "lines.csv", "x,Ã\n©,y"),
+            ("reordered/b.csv", "reordered", "Ã,©"),
+        ]:
+            with self.subTest(path):
+                self.put(path, f"a,b\n{rows}\n".encode("latin-1"))
+                self.assertRegex(self.error(f"data head {table}"), "invalid UTF-8 data for line [23] .*--encoding")
+        shown = self.sheaf("data head fields.csv --encoding latin1 -o json").stdout
+        self.assertEqual([json.loads(shown)], pl.read_csv(self.folder / "fields.csv", encoding="latin-1").to_dicts())

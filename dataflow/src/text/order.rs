@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use arrow::array::{Array, AsArray, RecordBatch};
-use arrow::csv::reader::Decoder;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
 
-use super::{Names, decoder};
+use super::{FieldDecoder, Names, decoder, unreadable};
 use crate::error::DataError;
 use crate::pin::PinnedFile;
 
@@ -83,7 +82,7 @@ pub(super) fn lacking(files: &[PinnedFile]) -> Vec<String> {
 /// Text on its way.
 struct Reordering {
     text: BoxStream<'static, Result<Bytes, DataError>>,
-    decoder: Decoder,
+    decoder: FieldDecoder,
     pending: Bytes,
     order: Order,
     file: PinnedFile,
@@ -124,7 +123,7 @@ impl Reordering {
             let used = self.decoder.decode(&self.pending).map_err(|error| failed(error.to_string()))?;
             self.pending = self.pending.slice(used..);
             if self.decoder.capacity() == 0 || self.ended {
-                let batch = self.decoder.flush().map_err(|error| failed(error.to_string()))?;
+                let batch = self.decoder.flush().map_err(|error| DataError::input(&self.file.location, unreadable(&error)))?;
                 if let Some(batch) = batch {
                     let has_header = !std::mem::replace(&mut self.begun, true);
                     return self.order.written(&batch, has_header).map(Some).map_err(failed);
