@@ -3,6 +3,7 @@
 import json
 import struct
 import urllib.request
+from pathlib import Path
 
 import numpy as np
 import onnxruntime
@@ -61,6 +62,20 @@ class OnnxFiles(Case):
             request = urllib.request.Request(f"{url}/invocations", body, {"Content-Type": "application/json"})
             with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as answer:
                 np.testing.assert_allclose(json.load(answer)["predictions"], pipeline.predict(MATRIX), atol=1e-3)
+
+
+class LargeCategoryCodes(Case):
+    def test_predictions_equal_those_of_xgboost(self):
+        file = Path(__file__).parents[2] / "tests/fuzz/model_import/category_code_of_a_million"
+        (self.folder / "codes.json").write_bytes(file.read_bytes())
+        self.sheaf("models import codes.json --columns x,code")
+        codes = [*range(8), 999_999, 1_000_000, 1_000_001, np.nan]
+        rows = np.array([(x, code) for x in np.linspace(-3, 3, 13) for code in codes])
+        table = pa.table(list(rows.T.copy()), names=["x", "code"])
+        scored = self.sheaf("predict codes@latest --input - --to -", given=stream(table)).stdout
+        matrix = xgboost.DMatrix(rows, feature_types=["float", "c"], enable_categorical=True)
+        expected = xgboost.Booster(model_file=self.folder / "codes.json").predict(matrix)
+        np.testing.assert_array_equal(pa.ipc.open_stream(scored).read_all()["prediction"], expected)
 
 
 def make_graph(nodes, width=1):

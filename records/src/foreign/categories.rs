@@ -7,8 +7,9 @@ use sheaf_job::features::{Type, float};
 
 use super::columns::{Change, Column};
 
-/// The number of unnamed codes that one model may list without gaps. Beyond it, only the codes in splits are listed.
-pub const DENSE_CODES: usize = 1 << 20;
+/// The number of unnamed codes that one model may list without gaps. Beyond it, only the codes in splits are listed,
+/// so that one large code does not make a small model large. Five-digit postal codes are below it.
+pub const DENSE_CODES: usize = 1 << 17;
 
 /// The categories of a column in the order of their codes.
 #[derive(Debug, Clone, PartialEq)]
