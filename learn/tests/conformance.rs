@@ -73,6 +73,11 @@ fn asking_twice_losing_caches_and_restarting_changes_nothing() {
 }
 
 #[test]
+fn spilling_the_state_of_shards_changes_nothing() {
+    each_case(|spec| check(spec, 64, &Trouble { spill: true, ..Default::default() }, "spilled"));
+}
+
+#[test]
 fn going_on_from_any_state_ends_in_the_same_bytes() {
     each_case(|case| {
         let shards = case.shards(64);

@@ -63,7 +63,8 @@ pub fn dispatch(cli: Cli) -> Exit {
 /// What is logged without `SHEAF_LOG`: servers say what they do, workers of a run only what goes wrong.
 fn log_level(command: &Command) -> &'static str {
     match command {
-        Command::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error",
+        // Workers of an embedded cluster share the user's terminal, where spilling explains why a job is slow.
+        Command::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error,sheaf_worker::shard_state=warn",
         // Consensus tells of every vote.
         Command::Worker(_) | Command::Coordinator(_) | Command::Serve(_) => "info,openraft=warn",
         _ => "off",

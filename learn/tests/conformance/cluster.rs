@@ -1,10 +1,11 @@
 //! A cluster in a process: workers that reduce ranges of shards, blocks that arrive in any order, caches that are lost,
 //! coordinators that start again from bytes.
 
-use sheaf_learn::algorithm::{Exchange, Progress};
+use sheaf_learn::algorithm::{Exchange, LearnError, Progress};
 use sheaf_learn::kernels::Level;
 use sheaf_learn::program::{Chapters, Local, Partial, Program, State, Step, catch_up, chapters_from};
 use sheaf_learn::shard::EncodedShard;
+use sheaf_learn::spill::SectionSource;
 use sheaf_learn::tree::{Block, Merger};
 
 use super::cases::Case;
@@ -22,6 +23,8 @@ pub struct Trouble {
     pub twice: bool,
     /// Forget some caches before each step.
     pub forget: bool,
+    /// Save and restore the state of every shard after each step.
+    pub spill: bool,
     /// Rebuild every program before each step, the state and the chapters from bytes.
     pub restart: bool,
     /// Merge partials along the tree also where they could be summed.
@@ -113,6 +116,9 @@ impl<'a> Cluster<'a> {
                 assert_eq!(opened.partial(&self.shards[i], &mut self.locals[i]), partial, "asked twice");
                 ask_lean(opened.as_ref(), &self.shards[i], &mut self.locals[i], partial.as_ref());
             }
+            if self.trouble.spill {
+                save_and_restore(opened.as_ref(), &mut self.locals[i]);
+            }
             merger.insert(Block { level: 0, index: i as u32 }, partial, |a, b| program.merge(a, b)).unwrap();
         }
         merger.into_blocks()
@@ -130,10 +136,38 @@ impl<'a> Cluster<'a> {
             }
             let total = &mut totals[self.draw.below(2)];
             opened.accumulate(&self.shards[i], &mut self.locals[i], total).unwrap();
+            if self.trouble.spill {
+                save_and_restore(opened.as_ref(), &mut self.locals[i]);
+            }
         }
         let any = Block { level: 0, index: 0 };
         totals.into_iter().map(|total| (any, total)).collect()
     }
+}
+
+/// Spilled sections in memory.
+#[derive(PartialEq)]
+struct SavedSections(Vec<Vec<u8>>);
+
+impl SectionSource for SavedSections {
+    fn lengths(&self) -> Vec<usize> {
+        self.0.iter().map(Vec::len).collect()
+    }
+
+    fn read(&mut self, section: usize, out: &mut [u8]) -> Result<(), LearnError> {
+        out.copy_from_slice(&self.0[section]);
+        Ok(())
+    }
+}
+
+/// Replaces a local by its restored copy, if the algorithm can spill it.
+fn save_and_restore(step: &dyn Step, local: &mut Local) {
+    let save = |local: &Local| Some(SavedSections(step.save_local(local)?.iter().map(|s| s.bytes.to_vec()).collect()));
+    let Some(mut saved) = save(local) else { return };
+    let restored = step.load_local(&mut saved).unwrap();
+    assert!(save(&restored) == Some(saved), "the restored state differs");
+    assert_eq!(step.reads_columns(&restored), step.reads_columns(local));
+    *local = restored;
 }
 
 /// A partial from what the local stands for, where it does.
