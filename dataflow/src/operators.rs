@@ -4,6 +4,8 @@
 //! The parser's own recursion limit covers only expressions and queries in parentheses. It does not cover data types, prefixes
 //! such as `INTERVAL`, or anything that it builds in a loop: subscripts, postfix operators and set operations.
 
+mod backtracking;
+
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
@@ -25,8 +27,8 @@ const FREE_ACCESSORS: usize = 3;
 /// An error where an expression of the text has too many operators. Texts that are no tokens pass: the parser
 /// has better words for them.
 pub(crate) fn check(sql: &str, path: &str) -> Result<(), JobError> {
-    let Ok(tokens) = Tokenizer::new(&GenericDialect {}, sql).tokenize() else { return Ok(()) };
-    let tokens: Vec<Token> = tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_))).collect();
+    let Ok(all_tokens) = Tokenizer::new(&GenericDialect {}, sql).tokenize() else { return Ok(()) };
+    let tokens: Vec<Token> = all_tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))).cloned().collect();
     let brackets = measure_bracket_depth(&tokens);
     if brackets > MAX_BRACKET_DEPTH {
         let error =
@@ -35,10 +37,19 @@ pub(crate) fn check(sql: &str, path: &str) -> Result<(), JobError> {
     }
     let found = depth(&tokens);
     if found <= MOST {
-        return check_query_count(&tokens, path);
+        check_query_count(&tokens, path)?;
+        return check_parsing_time(&all_tokens, path);
     }
     let error = JobError::at(path, format!("too many operators in one SQL text ({found}, at most {MOST})"));
     Err(error.hint("write long chains as a list (x IN (…), coalesce(…)), or split the expression into several columns"))
+}
+
+fn check_parsing_time(tokens: &[Token], path: &str) -> Result<(), JobError> {
+    if backtracking::is_excessive(tokens) {
+        let error = JobError::at(path, "the SQL cannot be parsed: it has a syntax error inside deeply nested expressions");
+        return Err(error.hint("check the innermost CAST, CASE, NOT or INTERVAL, or name the inner parts in WITH"));
+    }
+    Ok(())
 }
 
 fn check_query_count(tokens: &[Token], path: &str) -> Result<(), JobError> {
