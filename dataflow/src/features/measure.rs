@@ -252,13 +252,17 @@ fn some_of(names: &[String]) -> String {
 /// See [`crate::pipeline::profile_warnings`].
 pub(crate) fn profile_warnings(inputs: &BTreeMap<String, Type>, profile: &Value) -> Result<Vec<String>, FitError> {
     let output: MomentsOutput = facts::read("profile", profile.clone())?;
+    let mut by_column = BTreeMap::<&str, Vec<&ColumnMoments>>::new();
+    for moments in output.segments.values().flatten() {
+        by_column.entry(moments.name.as_str()).or_default().push(moments);
+    }
     let mut out = Vec::new();
     for m in output.segments.get(Segment::Train.name()).into_iter().flatten() {
         let Some(ty) = inputs.get(&m.name).filter(|ty| ty.is_integer()) else { continue };
         let (Some(min), Some(max)) = (m.min, m.max) else { continue };
         if min < -EXACT || max > EXACT {
             out.push(format!("column `{}` ({}) holds integers beyond 2^53, which lose digits as a feature", m.name, ty.name()));
-        } else if counts_rows(&output, &m.name) {
+        } else if counts_rows(&by_column[m.name.as_str()]) {
             out.push(format!(
                 "feature `{}` has another value in every row, without a gap; list it in columns.key or columns.ignore if it is an identifier",
                 m.name
@@ -270,8 +274,7 @@ pub(crate) fn profile_warnings(inputs: &BTreeMap<String, Type>, profile: &Value)
 
 /// Whether a column is a permutation of consecutive integers, as far as its moments over all rows tell:
 /// n values, range n − 1, variance (n² − 1)/12.
-fn counts_rows(output: &MomentsOutput, column: &str) -> bool {
-    let parts: Vec<&ColumnMoments> = output.segments.values().flatten().filter(|m| m.name == column).collect();
+fn counts_rows(parts: &[&ColumnMoments]) -> bool {
     let rows: u64 = parts.iter().map(|m| m.rows).sum();
     let n = rows as f64;
     let low = parts.iter().filter_map(|m| m.min).fold(f64::INFINITY, f64::min);
