@@ -4,9 +4,11 @@ import json
 import random
 import subprocess
 
+import duckdb
 import numpy as np
 import pandas as pd
 import pyarrow as pa
+import pyarrow.parquet as pq
 from program import PROGRAM, Case
 
 
@@ -53,6 +55,10 @@ class OversizedInput(Case):
             ("SELECT a" + "['k']" * 90_000 + " FROM (SELECT 1 AS a)", "too many operators"),
             ("SELECT CAST(1 AS " + "STRUCT<a INT, b " * 30_000 + "INT" + " >" * 30_000 + ")", "levels of parentheses"),
             ("SELECT 1, 2" + " UNION SELECT 1, 2" * 50_000, "too many queries"),
+            ("SELECT " + ", ".join(f"rank() OVER (ORDER BY {n} + 1)" for n in range(1500)), "different windows"),
+            # The parser would try each of these keywords in two ways.
+            ("SELECT " + "INTERVAL " * 45 + ")", "syntax error inside deeply nested"),
+            ("SELECT " + "CAST(" * 40 + "1 +" + " AS INT)" * 40, "syntax error inside deeply nested"),
         ]:
             with self.subTest(statement[:40]):
                 done = self.sheaf("sql - --workers 1", codes=(1, 2, 3), given=statement.encode())
@@ -60,7 +66,7 @@ class OversizedInput(Case):
 
 
 class WideTables(Case):
-    """Tables of 256 columns or more are planned without the projection of `SELECT *`."""
+    """Tables of 256 columns or more are planned with bundles in place of the columns that only pass through."""
 
     @classmethod
     def setUpClass(cls):
@@ -97,3 +103,106 @@ class WideTables(Case):
             self.write("wide", tables={"t": "wide.parquet"}, **prepare, **sections)
             hashes.add(self.ask("run wide.yaml --workers 1")["model"]["sha256"])
         self.assertEqual(len(hashes), 1)
+
+
+class BundledColumns(Case):
+    """Queries over a wide table with mixed types, nulls and many ties, compared with DuckDB."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        rng = random.Random(42)
+        kinds = [
+            (pa.int16(), [-1, 0, 7]),
+            (pa.float64(), [-0.5, 0.25, 3.0]),
+            (pa.string(), ["a", "ab", "B"]),
+            (pa.bool_(), [False, True]),
+            (pa.timestamp("ms"), [0, 86_400_000]),
+        ]
+        columns = {}
+        for number in range(270):
+            kind, values = kinds[number % len(kinds)]
+            # The first rows agree in many columns, so that late columns break their ties.
+            shared = [rng.choice([*values, None])] * (8 if number < 200 else 0)
+            columns[f"c{number}"] = pa.array(shared + rng.choices([*values, None], k=24 - len(shared)), kind)
+            if number == 100:
+                columns["k"] = pa.array([1] * 8 + rng.choices([1, 2, 3], k=16))
+        cls.t = pa.table(columns)
+        cls.names = cls.t.column_names
+        pq.write_table(cls.t, cls.folder / "t.parquet", row_group_size=10)
+        pq.write_table(pa.table({"key": [1, 3, 4], "v": [10, 30, 40]}), cls.folder / "n.parquet")
+        cls.duck = duckdb.connect()
+        for table in "tn":
+            cls.duck.read_parquet(str(cls.folder / f"{table}.parquet")).create_view(table)
+
+    def query(self, statement, options="-o arrow"):
+        tables = "--table t=t.parquet --table n=n.parquet"
+        return self.sheaf(f"sql - {tables} --workers 1 {options}", given=statement.encode()).stdout
+
+    def compare(self, statement, reference=None):
+        """Ties are broken by all other columns in their order, which DuckDB calls ORDER BY ALL."""
+        found = pa.ipc.open_stream(self.query(statement)).read_all()
+        expected = pa.table(self.duck.sql(reference or statement).arrow())
+        self.assertEqual(found.column_names, expected.column_names)
+        rows = [table.to_pylist() for table in (found, expected)]
+        if reference is None:
+            rows = [sorted(map(repr, table)) for table in rows]
+        self.assertTrue(rows[0] == rows[1], statement[:200])
+
+    def test_columns_that_pass_through(self):
+        for statement in [
+            "SELECT * EXCLUDE (c7, c8), c1 + k AS x FROM t WHERE c5 IS NOT NULL",
+            f"SELECT {', '.join(self.names[::2])} FROM t",
+            "WITH w AS (SELECT * REPLACE (c6 * 2 AS c6) FROM t) SELECT w.* FROM w "
+            "WHERE EXISTS (SELECT * FROM t AS u WHERE u.k = w.k + 1)",
+            "SELECT v, u.* FROM n LEFT JOIN t AS u ON key = k",
+            "SELECT * FROM t WHERE k = 1 UNION ALL SELECT * FROM t WHERE k = 3",
+        ]:
+            with self.subTest(statement[:80]):
+                self.compare(statement)
+
+    def test_ties_are_broken_by_the_columns_in_bundles(self):
+        every = ", ".join(self.names)
+        for statement, reference in [
+            ("SELECT * FROM t ORDER BY k DESC LIMIT 20", f"SELECT * FROM t ORDER BY k DESC, {every} LIMIT 20"),
+            ("SELECT * FROM t ORDER BY 3", f"SELECT * FROM t ORDER BY 3, {every}"),
+            (
+                "SELECT *, lag(c201) OVER (PARTITION BY k ORDER BY c0) AS l FROM t ORDER BY k",
+                f"SELECT *, lag(c201) OVER (PARTITION BY k ORDER BY {every}) AS l FROM t ORDER BY k, {every}",
+            ),
+        ]:
+            with self.subTest(statement):
+                self.compare(statement, reference)
+
+    def test_queries_that_use_columns_without_naming_them(self):
+        shifted = self.names[5:10] + self.names[:5] + self.names[10:]
+        for statement in [
+            "SELECT count(*) AS n FROM (SELECT DISTINCT * FROM (SELECT * FROM t UNION ALL SELECT * FROM t))",
+            f"SELECT * FROM t UNION ALL SELECT {', '.join(shifted)} FROM t",
+        ]:
+            with self.subTest(statement[:80]):
+                self.compare(statement)
+
+    def test_the_plan_is_narrow(self):
+        plan = self.query("SELECT *, k + 1 AS x FROM t ORDER BY k", "--explain").decode()
+        self.assertIn("BundleExec: 271 columns as 3", plan)
+
+    def test_an_unknown_column_gets_a_suggestion_from_a_bundle(self):
+        done = self.sheaf("sql - --table t=t.parquet --workers 1", (2,), b"SELECT * FROM t ORDER BY C150")
+        self.assertIn("names are case-sensitive: `c150`", done.stderr.decode())
+
+    def test_models_do_not_depend_on_bundles(self):
+        others = [field.name for field in self.t.schema if field.type not in (pa.int16(), pa.float64())]
+        sections = {
+            "tables": {"t": "t.parquet", "n": "n.parquet"},
+            "columns": {"target": "y", "ignore": others},
+            "train": {"algorithm": "decision_tree", "task": "regression", "min_samples_leaf": 1},
+        }
+        for prepare in ["SELECT k * 0.5 AS y, * FROM t WHERE k <> 2", "SELECT t.*, v AS y FROM t JOIN n ON k = key"]:
+            with self.subTest(prepare):
+                hashes = set()
+                # SQL that has the name of a bundle anywhere is planned without bundles.
+                for comment in ("", " -- __sheaf_columns"):
+                    self.write("job", prepare=prepare + comment, **sections)
+                    hashes.add(self.ask("run job.yaml --workers 1")["model"]["sha256"])
+                self.assertEqual(len(hashes), 1)

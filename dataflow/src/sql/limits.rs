@@ -2,11 +2,16 @@
 //! expressions of one step into those of the next: `a + a AS a` in thirty nested SELECTs would become a thousand million
 //! terms. So every expression is weighed as if all that it reads were put in.
 
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion, TreeNodeVisitor};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::sql::sqlparser::ast::{self, VisitorMut, WindowSpec, WindowType};
 use sheaf_job::JobError;
 
+use super::walk::walk;
 use super::{bundles, message};
 
 /// Steps of a plan, views and WITH parts inlined.
@@ -54,6 +59,45 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
         return Err(JobError::at(path, if terms > MAX_TERMS { what } else { all }).hint(remedy));
     }
     Ok(())
+}
+
+/// Rejects a SELECT with more different windows than a plan may stack. This cannot wait for the plan: each window gets an
+/// operator with all earlier columns, so planning 20,000 of them would take more than 10 GB.
+pub(super) fn check_windows(statement: &mut ast::Statement, path: &str) -> Result<(), JobError> {
+    if walk(statement, &mut WindowCounter { open: vec![HashSet::new()] }).is_continue() {
+        return Ok(());
+    }
+    let what = format!("a SELECT has more than {MAX_HEIGHT} different windows, at most {MAX_HEIGHT} are allowed");
+    Err(JobError::at(path, what).hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs"))
+}
+
+/// Breaks at the first window too many.
+struct WindowCounter {
+    /// The windows outside any SELECT, and those of each SELECT that is being visited, without their frames.
+    open: Vec<HashSet<String>>,
+}
+
+impl VisitorMut for WindowCounter {
+    type Break = ();
+
+    fn pre_visit_select(&mut self, _: &mut ast::Select) -> ControlFlow<()> {
+        self.open.push(HashSet::new());
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, _: &mut ast::Select) -> ControlFlow<()> {
+        self.open.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        let (ast::Expr::Function(call), Some(windows)) = (expr, self.open.last_mut()) else { return ControlFlow::Continue(()) };
+        windows.extend(call.over.as_ref().map(|window| match window {
+            WindowType::WindowSpec(spec) => WindowSpec { window_frame: None, ..spec.clone() }.to_string(),
+            WindowType::NamedWindow(name) => name.to_string(),
+        }));
+        if windows.len() > MAX_HEIGHT { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
 }
 
 /// Counts before anything is computed of the plan, and stops where there is too much: a plan may be a small graph with

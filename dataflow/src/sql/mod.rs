@@ -226,6 +226,20 @@ async fn plan_as_written(
     now_ns: i64,
     path: &str,
 ) -> Result<(LogicalPlan, text::Seen, params::Used), JobError> {
+    let (plan, seen, used) = plan_of_any_size(scope, known, sql, values, now_ns, path).await?;
+    limits::check(&plan, path)?;
+    Ok((plan, seen, used))
+}
+
+/// The same, without checking the size of the plan.
+async fn plan_of_any_size(
+    scope: &Scope,
+    known: &Names,
+    sql: &str,
+    values: &BTreeMap<String, Param>,
+    now_ns: i64,
+    path: &str,
+) -> Result<(LogicalPlan, text::Seen, params::Used), JobError> {
     // Only a statement that cannot be planned otherwise has its namesakes told apart: it shows in names of columns.
     let mut apart = false;
     let (plan, seen, used) = loop {
@@ -234,6 +248,7 @@ async fn plan_as_written(
             bundles.bundle_select_lists(&mut statement);
         }
         let seen = text::inspect(&mut statement, known, path)?;
+        limits::check_windows(&mut statement, path)?;
         let used = params::bind(&mut statement, values, now_ns, path)?;
         if apart {
             namesakes::tell_apart(&mut statement, scope);
@@ -251,7 +266,6 @@ async fn plan_as_written(
     if plan.schema().fields().is_empty() {
         return Err(JobError::at(path, "the SELECT has no columns").hint("write SELECT * for all of them"));
     }
-    limits::check(&plan, path)?;
     Ok((plan, seen, used))
 }
 
@@ -273,11 +287,15 @@ async fn one(
     (path, any_rows): (&str, bool),
 ) -> Result<Option<Planned>, JobError> {
     let needs_columns = |plan: &LogicalPlan| scope.bundles.is_some() && !bundles::only_passes_bundles(plan);
-    let (plan, seen, used) = match plan_as_written(scope, known, sql, values, now_ns, path).await {
-        Ok((plan, ..)) if needs_columns(&plan) => return Ok(None),
+    let (plan, seen, used) = match plan_of_any_size(scope, known, sql, values, now_ns, path).await {
         Err(error) if scope.bundles.is_some() && !is_unknown_everywhere(&error, scope) => return Ok(None),
         written => written?,
     };
+    // The limits count the columns in bundles, so a plan without bundles would exceed them too.
+    limits::check(&plan, path)?;
+    if needs_columns(&plan) {
+        return Ok(None);
+    }
     let divisions = division::warnings(&plan, path);
     syntax::check(&plan, path)?;
     let plan = rules::as_sql_has_it(plan, path)?;
