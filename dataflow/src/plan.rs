@@ -5,6 +5,7 @@ mod general;
 mod libsvm;
 mod lone;
 mod removed_columns;
+mod selective_filter;
 
 use std::sync::Arc;
 

@@ -57,7 +57,7 @@ pub async fn bring(driver: &mut Driver, job: &Job, planned: &Planned) -> Result<
     let dataset = match planned.needs {
         Needs::Nothing => source,
         Needs::Materialise => materialise(driver, source).await?,
-        Needs::Query => compute(driver, planned).await?,
+        Needs::Query => compute(driver, planned, None).await?,
         Needs::Count => {
             let plan = StagePlan::tasks(source.units());
             let ended = driver.stage(plan, Work::Count { dataset: source.clone() }, false).await?;
@@ -70,13 +70,23 @@ pub async fn bring(driver: &mut Driver, job: &Job, planned: &Planned) -> Result<
                     if job.split.is_some() && job.columns.key.is_empty() {
                         driver.warn(MATERIALISED_SPLIT_WARNING);
                     }
-                    materialise(driver, dataset).await?
+                    materialise_filtered(driver, planned, dataset).await?
                 }
             }
         }
     };
     driver.finish(&dataset).await?;
     Ok(dataset)
+}
+
+/// Writes the rows that a selective filter keeps: with all workers if the table is large, otherwise in one task.
+async fn materialise_filtered(driver: &mut Driver, planned: &Planned, counted: Dataset) -> Result<Dataset, Fault> {
+    let Some((query, result_bytes)) = planned.as_distributed_filter(&counted) else { return materialise(driver, counted).await };
+    let written = Box::pin(compute(driver, &query, Some(result_bytes))).await?;
+    if written.rows() != counted.rows() {
+        return Err(Fault::internal(format!("the filter keeps {} rows, but {} were written", counted.rows(), written.rows())));
+    }
+    Ok(written)
 }
 
 async fn materialise(driver: &mut Driver, dataset: Dataset) -> Result<Dataset, Fault> {
@@ -87,10 +97,10 @@ async fn materialise(driver: &mut Driver, dataset: Dataset) -> Result<Dataset, F
 }
 
 /// Has the query engine compute the rows and write them.
-async fn compute(driver: &mut Driver, planned: &Planned) -> Result<Dataset, Fault> {
+async fn compute(driver: &mut Driver, planned: &Planned, result_bytes: Option<u64>) -> Result<Dataset, Fault> {
     let copies = format!("jobs/{}/exchange/{}", driver.job, driver.phase);
     let (area, copies) = (join(&driver.context.base, &driver.area()), join(&driver.context.base, &copies));
-    let preparing = Preparing { area, copies, partitions: None, result_bytes: None };
+    let preparing = Preparing { area, copies, partitions: None, result_bytes };
     let posted = driver.context.board.post(Owner::Job(driver.job.clone()));
     let (queries, mut waiting) = (driver.context.queries.seen_in(&posted.sight), false);
     // By their lines, so that the stages of a query that starts over are told again.

@@ -1,0 +1,48 @@
+//! Hands a selective filter over a large table to the query engine, so that all workers read the table.
+//!
+//! The query engine writes the same rows in the same canonical order, and with the same row ids, as [`crate::sink::materialise`]
+//! does in one task.
+
+use std::sync::Arc;
+
+use crate::dataset::{Dataset, QueryTable, Source};
+use crate::physical::width;
+use crate::plan::{General, Needs, Planned};
+use crate::sql;
+
+/// The size of a table's files, in bytes, up to which one task is faster than a shuffle.
+const ONE_TASK_BYTES: u64 = 16 << 20;
+
+impl Planned {
+    /// Returns this row-wise plan as a query for the query engine, and the estimated size of its result in bytes.
+    ///
+    /// `counted` is the dataset with the counts of its filter. Returns `None` if the table is small enough for one task.
+    pub fn as_distributed_filter(&self, counted: &Dataset) -> Option<(Self, u64)> {
+        let file_bytes = counted.files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
+        if counted.source != Source::Parquet || file_bytes <= ONE_TASK_BYTES {
+            return None;
+        }
+        let table = QueryTable {
+            name: counted.table.clone(),
+            csv: None,
+            format: None,
+            surveyed: None,
+            stated: None,
+            files: counted.files.clone(),
+            columns: counted.table_columns.clone(),
+        };
+        let (path, text) = match &counted.sql {
+            Some(text) => ("prepare".to_owned(), text.clone()),
+            None => {
+                let last = counted.views.last().map_or(&counted.table, |view| &view.name);
+                (format!("tables.{last}"), sql::whole_table(last))
+            }
+        };
+        let general = General { text, path, params: counted.params.clone(), now_ns: self.now_ns, lone: None };
+        // Models record the fingerprint of their data, which must not depend on how the rows were written.
+        let (source, origin) = (Source::Query(vec![table]), Some(counted.fingerprint()));
+        let dataset = Dataset { source, origin, files: Vec::new(), units: Vec::new(), ..counted.clone() };
+        let result_bytes = counted.rows().saturating_mul(width(&self.schema) as u64);
+        Some((Self { dataset, needs: Needs::Query, general: Some(Arc::new(general)), ..self.clone() }, result_bytes))
+    }
+}
