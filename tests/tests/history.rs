@@ -148,7 +148,7 @@ fn one_task_and_many_give_the_same_model() {
     };
     let (model, exchanged) = run("ample", "4GiB");
     assert!(!exchanged);
-    assert_eq!(run("little", "64MiB"), (model, true));
+    assert_eq!(run("little", "8MiB"), (model, true));
 }
 
 /// What stands in all files below a folder.
