@@ -59,7 +59,7 @@ fn a_query_that_outgrows_its_one_task_is_exchanged() {
     let job = "version: 1
 name: long
 tables: {t: t.csv}
-prepare: SELECT id, x, label, repeat(CAST(id + 10000 AS VARCHAR), 300) AS note FROM (SELECT DISTINCT * FROM t)
+prepare: SELECT id, x, label, repeat(CAST(id + 10000 AS VARCHAR), 600) AS note FROM (SELECT DISTINCT * FROM t)
 columns: {target: label, key: id, ignore: note}
 train: {algorithm: logistic_regression, l2: 0.01}
 ";
