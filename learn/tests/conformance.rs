@@ -43,6 +43,22 @@ fn any_grouping_and_order_gives_the_same_bytes() {
 }
 
 #[test]
+fn reduce_scatter_gives_the_same_bytes() {
+    each_case(|case| {
+        let (program, shards) = (case.build(), case.shards(200));
+        if program.exchanger().is_none() {
+            return;
+        }
+        let expected = run(program.as_ref(), &shards).unwrap().to_string();
+        for workers in [1, 5] {
+            let outcome =
+                crate::reduce_scatter::run_exchanged(program.as_ref(), &shards, |_| workers, |attempt| attempt % 4 == 3);
+            assert!(outcome.exchanged > 0 && outcome.result == expected, "{case} with {workers} owners");
+        }
+    });
+}
+
+#[test]
 fn statistics_in_one_pass_are_those_of_each_alone() {
     let [both, moments, quantiles] = statistics();
     let mut shards = shards_of(&both, 700);

@@ -31,7 +31,7 @@ pub struct ExchangeOutcome {
 }
 
 /// Runs a program as a cluster would. `workers` gives the number of workers of each attempt at a step, or 0 if the coordinator
-/// merges its partials. One owner loses its cache before each attempt for which `loses_cache` holds.
+/// merges its partials. All owners but one lose their caches before each attempt for which `loses_cache` holds.
 pub fn run_exchanged(
     program: &dyn Program,
     shards: &[EncodedShard],
@@ -48,7 +48,7 @@ pub fn run_exchanged(
         let step = program.open(&chapters, count, &program.message(&state).unwrap()).unwrap();
         let partials = compute_partials(program, step.as_ref(), shards, &mut locals);
         if loses_cache(attempt) {
-            caches.remove(&(attempt % caches.len().max(1)));
+            caches.retain(|partition, _| *partition == attempt % 4);
         }
         let progress = if let Some(plan) = plan {
             outcome.exchanged += 1;

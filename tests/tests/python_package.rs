@@ -151,6 +151,31 @@ fn transform_jobs_match_scikit_learn() {
 }
 
 #[test]
+fn tables_of_many_files_take_few_requests() {
+    passes("test_many_files");
+}
+
+#[test]
+fn networks_with_replicas_match_synchronous_training() {
+    passes("test_networks");
+}
+
+#[test]
+fn queries_run_within_their_memory() {
+    passes("test_query_memory");
+}
+
+#[test]
+fn workers_merge_large_partials() {
+    passes("test_reduce_scatter");
+}
+
+#[test]
+fn trees_spill_their_state() {
+    passes("test_spilling");
+}
+
+#[test]
 #[ignore = "full tier"]
 fn random_delta_histories_match_deltalake() {
     passes("test_delta_full");

@@ -74,7 +74,9 @@ fn log_level(command: &Command) -> &'static str {
 fn execute(command: Command) -> Result<Exit, Failure> {
     match command {
         Command::Worker(args) => worker::worker(*args),
-        Command::Coordinator(args) => wait(coordinator::coordinator(*args)),
+        Command::Coordinator(args) => {
+            wait_on(std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2)), coordinator::coordinator(*args))
+        }
         Command::Submit(args) => wait(submit::submit(args)),
         Command::Jobs(JobsCommand::List(args)) => wait(jobs::list(args)),
         Command::Jobs(JobsCommand::Show(args)) => wait(jobs::show(args)),

@@ -230,7 +230,7 @@ impl Ledger {
                 }
             }
             Command::Disconnect { worker, .. } | Command::DrainDone { worker } => self.bury(*worker),
-            Command::Note(_) => {}
+            Command::Note(_) | Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => {}
         }
     }
 
