@@ -1,5 +1,7 @@
 //! `features`: the list of steps, their ids. What one step takes is in `steps`.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use crate::FeatureStep;
@@ -42,7 +44,7 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<FeatureStep> {
         reader.expected(node, "features", "a list of steps").help("start each with a dash: `- standardize: \"*\"`");
         return Vec::new();
     }
-    let mut taken: Vec<(String, Place)> = Vec::new();
+    let mut taken: BTreeMap<String, Place> = BTreeMap::new();
     let mut unnamed = Vec::new();
     let mut read = Vec::new();
     for (at, item) in reader.items(node, "features") {
@@ -53,22 +55,30 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<FeatureStep> {
         }
         read.push(FeatureStep { id: id.map_or_else(|| name.to_owned(), |(id, _)| id), name: name.to_owned(), args });
     }
+    // Each kind of step continues from its last number, so that thousands of steps take linear time.
+    let mut last_numbers: BTreeMap<String, usize> = BTreeMap::new();
     for index in unnamed {
         let base = read[index].id.clone();
-        let free = (1..).map(|n| if n == 1 { base.clone() } else { format!("{base}_{n}") });
-        let id = free.into_iter().find(|n| taken.iter().all(|(t, _)| t != n)).expect("the numbers do not end");
-        taken.push((id.clone(), Place::default()));
-        read[index].id = id;
+        let number = last_numbers.entry(base.clone()).or_default();
+        read[index].id = loop {
+            *number += 1;
+            let id = if *number == 1 { base.clone() } else { format!("{base}_{number}") };
+            if !taken.contains_key(&id) {
+                break id;
+            }
+        };
+        taken.insert(read[index].id.clone(), Place::default());
     }
     read
 }
 
-fn explicit_id(reader: &mut Reader<'_>, id: &str, place: Place, at: &str, taken: &mut Vec<(String, Place)>) {
-    if let Some((_, first)) = taken.iter().find(|(t, _)| t == id) {
+fn explicit_id(reader: &mut Reader<'_>, id: &str, place: Place, at: &str, taken: &mut BTreeMap<String, Place>) {
+    if let Some(first) = taken.get(id) {
         let message = format!("two steps have the id `{}`; the first on line {}", shorten(id), first.line);
         reader.error(place, &format!("{at}.id"), message).help("ids must differ");
+    } else {
+        taken.insert(id.to_owned(), place);
     }
-    taken.push((id.to_owned(), place));
 }
 
 type Read = (&'static str, Value, Option<(String, Place)>);
