@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parquet::arrow::async_reader::MetadataFetch;
-use parquet::errors::Result;
+use parquet::errors::{ParquetError, Result};
 use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
 
 use super::external;
@@ -41,6 +41,11 @@ struct FooterSource<'a> {
 impl MetadataFetch for FooterSource<'_> {
     fn fetch(&mut self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes>> {
         async move {
+            // A damaged footer can point anywhere. That is a fault of the file, not of the store.
+            let size = self.object.file().size;
+            if range.start > range.end || range.end > size {
+                return Err(ParquetError::EOF(format!("the footer refers to bytes {range:?} of a file of {size} bytes")));
+            }
             let bytes = match self.available.find(&range) {
                 Some(bytes) => bytes,
                 None => self.object.read(range.clone()).await.map_err(external)?,
