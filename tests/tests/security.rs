@@ -17,7 +17,11 @@ use sheaf_runtime::connect::{Channel, ConnectError, Target, Trust, connect, conn
 use sheaf_runtime::pki::{Authority, Token, join};
 use sheaf_runtime::secret::Secret;
 use sheaf_runtime::tls::{Leaf, TlsFiles, read_certificates};
+use sheaf_tests::cluster::{Cluster, Launch, Setup};
 use tonic::Code;
+
+/// The prefix of the methods that workers serve. The coordinator serves all others.
+const PEER_SERVICE: &str = "/sheaf.v1.PeerService/";
 
 /// Asks for every method as a caller with these roles and compares with the table.
 async fn check_every_method(channel: &Channel, roles: &[Role], who: &str) {
@@ -29,7 +33,8 @@ async fn check_every_method(channel: &Channel, roles: &[Role], who: &str) {
             Access::Roles(wanted) => wanted.iter().any(|role| roles.contains(role)),
         };
         assert_eq!(refused, !may, "{method} by {who}: {code:?}");
-        assert_ne!(code, Code::Unimplemented, "{method} is in the descriptors and not served");
+        let is_elsewhere = may && method.starts_with(PEER_SERVICE);
+        assert_eq!(code == Code::Unimplemented, is_elsewhere, "{method} is served by the wrong process: {code:?}");
     }
     for unknown in ["/sheaf.v1.JobService/DropEverything", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/"] {
         let code = call(channel, unknown).await;
@@ -87,6 +92,33 @@ async fn on_loopback_the_secret_opens_and_a_roles_secret_opens_that_role() {
     let stranger = connect(&target(Secret::generate().unwrap())).await.unwrap();
     check_every_method(&stranger, &[], "a stranger").await;
     gate.stop().await;
+}
+
+#[test]
+fn a_worker_serves_partials_only_to_workers() {
+    let mut cluster = Cluster::start(env!("CARGO_BIN_EXE_sheaf-under-test").as_ref(), Setup::workers(1));
+    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    cluster.start_worker_with(2, Launch { arguments: vec!["--listen".to_owned(), address.clone()], ..Launch::default() });
+    cluster.announce(&["call refused"]);
+    cluster.wait_joined(2);
+    let methods: Vec<&str> = every_method().into_iter().filter(|method| method.starts_with(PEER_SERVICE)).collect();
+    assert_eq!(methods.len(), 2);
+    let callers = [
+        (cluster.derive_secret(Role::Worker), true),
+        (cluster.derive_secret(Role::Client), false),
+        (Secret::generate().unwrap(), false),
+    ];
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        for (secret, is_allowed) in callers {
+            let channel = connect(&Target { address: address.clone(), trust: Trust::Secret(secret) }).await.unwrap();
+            for &method in &methods {
+                let code = call(&channel, method).await;
+                assert_eq!(matches!(code, Code::Unauthenticated | Code::PermissionDenied), !is_allowed, "{method}: {code:?}");
+                assert_ne!(code, Code::Unimplemented, "{method} is not served");
+            }
+        }
+    });
+    cluster.finish();
 }
 
 #[tokio::test]

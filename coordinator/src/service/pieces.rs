@@ -133,7 +133,7 @@ mod tests {
         let whole = join(request(1, 0, b"e", 0)).unwrap();
         assert_eq!(whole, Some(PushBlocksRequest { spent, ..request(1, 0, b"abcde", 0) }));
         assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None);
-        assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None, "sent anew");
+        assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None, "sent again from the start");
         assert_eq!(join(request(1, 4, b"cd", 0)).unwrap(), Some(request(1, 4, b"abcd", 0)));
         assert_eq!(join(request(1, 2, b"a", 1)).unwrap(), None);
         pieces.forget(1);

@@ -101,6 +101,11 @@ impl Cluster {
         path
     }
 
+    /// Returns the secret of a role in this cluster.
+    pub fn derive_secret(&self, role: Role) -> Secret {
+        self.secret.of(role)
+    }
+
     /// Log lines with this text may be warnings or errors.
     pub fn announce(&mut self, parts: &[&str]) {
         self.announced.extend(parts.iter().map(|part| (*part).to_owned()));
