@@ -19,6 +19,11 @@ const QUERY_SHARE: u64 = 2;
 /// The least memory with which a task runs next to others. Each task also holds decoded row groups and shuffle blocks that its
 /// memory pool does not count.
 const MIN_TASK_BYTES: u64 = 48 << 20;
+/// A sort merges one spill file at a time for each this many bytes of its task's memory. Without a limit DataFusion's merge takes
+/// all free memory, and the other sort of a sort-merge join fails (unreported upstream).
+const BYTES_PER_MERGED_FILE: usize = 8 << 20;
+/// The smallest such limit.
+const MIN_MERGED_FILES: usize = 4;
 
 /// Returns how many tasks can run at once in `bytes` of query memory.
 fn slots_within(bytes: u64, threads: usize) -> usize {
@@ -91,6 +96,9 @@ impl TaskMemory {
         Arc::new(move |base, config, vcores| {
             let lease = self.lease();
             let slots = if is_exclusive(config) { lease.slots } else { (vcores as usize).clamp(1, lease.slots) };
+            // The disk manager is shared by all tasks, so the limit follows the memory of one slot.
+            base.disk_manager
+                .set_max_spill_merge_fan_in((lease.bytes / lease.slots / BYTES_PER_MERGED_FILE).max(MIN_MERGED_FILES));
             let pool = TaskPool { pool: FairSpillPool::new(lease.bytes / lease.slots * slots), _lease: lease };
             RuntimeEnvBuilder::from_runtime_env(&base).with_memory_pool(Arc::new(pool)).build_arc()
         })
