@@ -39,7 +39,7 @@ pub(super) struct Tuning {
     pub(super) partitions: usize,
     /// Memory of one task on the smallest worker, bytes.
     pub(super) task_bytes: usize,
-    /// How far the query trades speed for memory.
+    /// The trade-off between speed and memory for this query.
     pub(super) mode: MemoryMode,
     /// Folder for copies of exchanged rows; absent: none.
     pub(super) copies: Option<String>,

@@ -64,7 +64,7 @@ pub struct WorkerOptions {
     pub parent: Option<u32>,
     /// Where metrics and readiness are shown, on loopback; absent: nowhere.
     pub admin: Option<SocketAddr>,
-    /// Where shuffle data and partials are served to other workers; absent: a free port, on loopback where a secret is the trust.
+    /// The address that serves shuffle data and partials. The default is a free port, on loopback if a secret is used.
     pub listen: Option<SocketAddr>,
     /// Host by which other workers reach this one; absent: the address on the way to the coordinator.
     pub advertise: Option<String>,

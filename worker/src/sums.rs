@@ -59,7 +59,7 @@ impl<T> Summed<T> {
     }
 }
 
-/// What a thread adds up: a range by its position, and what there is of it.
+/// The accumulator of one thread: the index of its current range, and the sum so far.
 struct Own<T> {
     at: usize,
     sum: Option<T>,
