@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use sheaf_learn::algorithm::{Exchange, LearnError, Progress};
 use sheaf_learn::algorithms::gradient_boosting::from_params;
 use sheaf_learn::kernels::Level;
-use sheaf_learn::program::reduce_scatter::{ErasedOwnerCache, ExchangeOffer, ExchangePlan};
+use sheaf_learn::program::reduce_scatter::{ErasedOwnerCache, ExchangeOffer, ExchangePlan, ShuffleCapacity};
 use sheaf_learn::program::{Chapters, Erased, Local, Partial, Program, ProgramSpec, Step, catch_up, run};
 use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 use sheaf_learn::shared_merger::SharedMerger;
@@ -42,7 +42,8 @@ pub fn run_exchanged(
     let mut locals: Vec<Local> = shards.iter().map(|_| program.local()).collect();
     let (mut caches, mut outcome, mut are_caches_lost) = (BTreeMap::new(), ExchangeOutcome::default(), false);
     for attempt in 0.. {
-        let offer = ExchangeOffer { workers: workers(attempt), min_bytes: 0, are_caches_lost };
+        let shuffle = ShuffleCapacity { workers: workers(attempt), bytes_per_worker: 32 << 10 };
+        let offer = ExchangeOffer { workers: shuffle.workers, min_bytes: 0, are_caches_lost, shuffle };
         let plan = exchanger.plan_step(&mut state, offer).unwrap();
         let count = catch_up(program, &state, &mut chapters).unwrap();
         let step = program.open(&chapters, count, &program.message(&state).unwrap()).unwrap();

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use sheaf_cluster::exchange::{ExchangeCommand, ExchangeMessage};
 use sheaf_cluster::id::{Stage, WorkerId};
-use sheaf_learn::program::reduce_scatter::ExchangeOffer;
+use sheaf_learn::program::reduce_scatter::{ExchangeOffer, ShuffleCapacity};
 use sheaf_proto::v1::{self, join_cluster_response::Command as Wire};
 use sheaf_runtime::broadcast::compute_transient_key;
 
@@ -19,7 +19,7 @@ const MIN_BYTES: u64 = 4 << 20;
 /// When workers exchange partials and relay broadcasts among themselves. The choice never changes a result.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ReduceScatterMode {
-    /// For large steps on four or more workers.
+    /// For large steps on four or more workers, and for large shuffles of row values on any number.
     #[default]
     Auto,
     /// For every step that the algorithm can partition.
@@ -72,9 +72,25 @@ impl EventLoop {
         let members = self.engine.progress(stage).map_or(0, |progress| progress.workers);
         // A worker without a load unit computes nothing, and so owns nothing.
         let workers = members.min(self.stages.get(stage).map_or(0, |entry| entry.units));
+        let shuffle = self.measure_shuffle_capacity(workers as u32);
         let workers = if self.can_exchange() && workers >= self.min_workers() { workers as u32 } else { 0 };
         let min_bytes = if self.reduce_scatter == ReduceScatterMode::Always { 0 } else { MIN_BYTES };
-        ExchangeOffer { workers, min_bytes, are_caches_lost: false }
+        ExchangeOffer { workers, min_bytes, are_caches_lost: false, shuffle }
+    }
+
+    /// Returns the capacity of this many workers for a shuffle of row values. The worker with the least free memory limits it.
+    fn measure_shuffle_capacity(&self, workers: u32) -> ShuffleCapacity {
+        if self.reduce_scatter == ReduceScatterMode::Never || self.workers.values().any(|entry| entry.peer_address.is_empty()) {
+            return ShuffleCapacity::default();
+        }
+        let measure = |summary: &v1::WorkerSummary| {
+            // A worker's cache always leaves this much for running work. Of the other free memory a step takes only a quarter,
+            // because the last heartbeat may be outdated and other stages run at the same time.
+            let reserved = (summary.memory_bytes / 5).min(256 << 20);
+            reserved.max(summary.memory_bytes.saturating_sub(reserved + summary.cache_bytes) / 4)
+        };
+        let bytes_per_worker = self.workers.values().map(|entry| measure(&entry.summary)).min().unwrap_or_default();
+        ShuffleCapacity { workers, bytes_per_worker }
     }
 
     /// Sends a worker the addresses of all workers, if it needs them and they have changed. This is done just before they are

@@ -3,7 +3,7 @@
 //! An aborted step is first repeated as it was, since a lost worker is the usual cause. After a second failure the coordinator
 //! merges the partials itself for some steps. That always makes progress, also when workers cannot reach each other.
 
-use sheaf_learn::program::reduce_scatter::ExchangeOffer;
+use sheaf_learn::program::reduce_scatter::{ExchangeOffer, ShuffleCapacity};
 
 /// The consecutive failures after which the coordinator takes over.
 const MAX_FAILURES: u32 = 2;
@@ -40,6 +40,7 @@ impl ExchangeFallback {
         ExchangeOffer {
             workers: if self.paused_steps > 0 { 0 } else { offer.workers },
             are_caches_lost: self.failures > 0,
+            shuffle: if self.paused_steps > 0 { ShuffleCapacity::default() } else { offer.shuffle },
             ..offer
         }
     }
@@ -51,7 +52,8 @@ mod tests {
 
     #[test]
     fn the_coordinator_takes_over_after_two_failures_for_ever_longer() {
-        let offer = ExchangeOffer { workers: 5, min_bytes: 0, are_caches_lost: false };
+        let shuffle = ShuffleCapacity { workers: 5, bytes_per_worker: 1 << 20 };
+        let offer = ExchangeOffer { workers: 5, min_bytes: 0, are_caches_lost: false, shuffle };
         let mut fallback = ExchangeFallback::default();
         for pause in [8, 16] {
             assert_eq!(fallback.record_failure(), None);
@@ -59,6 +61,7 @@ mod tests {
             assert_eq!(fallback.record_failure(), Some(pause));
             for _ in 0..pause {
                 assert_eq!(fallback.restrict(offer).workers, 0);
+                assert_eq!(fallback.restrict(offer).shuffle.workers, 0);
                 fallback.record_success();
             }
             assert_eq!(fallback.restrict(offer), offer);

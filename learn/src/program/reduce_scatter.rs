@@ -24,6 +24,18 @@ pub struct ExchangeOffer {
     pub min_bytes: u64,
     /// Whether the owners may have lost their caches, because the previous attempt at this step failed.
     pub are_caches_lost: bool,
+    /// The workers for a step whose partials hold a value of every row.
+    pub shuffle: ShuffleCapacity,
+}
+
+/// The workers that can shuffle row values among themselves. Such a step pays off on a cluster of any size, so they are also
+/// offered when [`ExchangeOffer::workers`] is 0.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ShuffleCapacity {
+    /// The number of workers. With 0, the coordinator must merge the partials.
+    pub workers: u32,
+    /// The memory that each of them can use for one step.
+    pub bytes_per_worker: u64,
 }
 
 impl ExchangeOffer {
