@@ -3,6 +3,7 @@
 
 pub mod elementwise;
 pub mod reduce_scatter;
+mod shuffle;
 pub mod together;
 
 use std::any::Any;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::common::{Lcg, Rows, assert_independent_of_workers, program, run, schema};
+use crate::reduce_scatter::run_exchanged;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sheaf_learn::math;
@@ -270,12 +271,31 @@ fn segments_can_be_left_out() {
 }
 
 #[test]
-fn bounded_passes_change_no_bit() {
+fn owners_of_spans_give_the_bits_of_one_process() {
+    for case in reference().iter().filter(|c| c.rows <= 3000 && c.task != Task::Regression) {
+        let (program, shards) = (case.program(100), three_segments(case).shards(256));
+        let expected = run(&*program, &shards).to_string();
+        for workers in [&[1][..], &[7], &[3, 0, 2, 2, 0]] {
+            let outcome = run_exchanged(&*program, &shards, |attempt| workers[attempt % workers.len()], |_| false);
+            assert!(outcome.exchanged > 0 && outcome.aborted == 0, "{} {workers:?}", case.name);
+            assert_eq!(outcome.result, expected, "{} {workers:?}", case.name);
+        }
+    }
+}
+
+#[test]
+fn the_size_of_spans_changes_only_the_rounding_of_weights() {
     for case in reference().iter().filter(|c| c.rows <= 3000) {
         let shards = case.data().shards(512);
-        let whole = run(&*case.program(1 << 20), &shards).to_string();
+        let whole = output(run(&*case.program(1 << 20), &shards));
         for per_pass in [29, 500, 2000] {
-            assert_eq!(run(&*case.program(per_pass), &shards).to_string(), whole, "{} {per_pass}", case.name);
+            let found = output(run(&*case.program(per_pass), &shards));
+            if case.weights == "none" {
+                assert_eq!(found, whole, "{} {per_pass}", case.name);
+            }
+            for (metric, value) in &whole.segments["test"] {
+                assert_close(found.segments["test"][metric].unwrap_or(-1.0), value.unwrap_or(-1.0), metric);
+            }
         }
     }
 }

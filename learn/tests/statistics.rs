@@ -243,6 +243,12 @@ fn duplicates_in_one_pass_and_in_many() {
     for per_pass in [1, 40, 1_000_000] {
         let program = program("duplicates", json!({"per_pass": per_pass}), &COLUMNS);
         let result = assert_independent_of_workers(&*program, &shards(&rows));
+        for workers in [&[1][..], &[7], &[2, 0, 1]] {
+            let count = |attempt: usize| workers[attempt % workers.len()];
+            let outcome = crate::reduce_scatter::run_exchanged(&*program, &shards(&rows), count, |_| false);
+            let found: serde_json::Value = serde_json::from_str(&outcome.result).unwrap();
+            assert!(found == result && (outcome.exchanged > 0 || workers.contains(&0)), "{per_pass} {workers:?}: {found}");
+        }
         let output: DuplicatesOutput = serde_json::from_value(result).unwrap();
         assert_eq!((output.rows, output.distinct, output.duplicates), (900, distinct, 900 - distinct));
         let repeated =

@@ -1,9 +1,14 @@
 //! A measurement of a model that describes its predictions as well, in its first step: the same shards are read once.
 
+use std::any::Any;
+
 use serde::{Deserialize, Serialize};
 
 use super::MetricsOutput;
+use super::exchange::{RankPlan, RankRouting};
+use super::program::Metrics;
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
+use crate::program::reduce_scatter::{ErasedReduceScatter, ExchangeOffer, ReduceScatter};
 use crate::program::{Erased, Program};
 use crate::shard::EncodedShard;
 use crate::spill::{SectionReader, StateSection};
@@ -63,6 +68,11 @@ impl<A: Algorithm<Output = MetricsOutput>> Algorithm for Beside<A> {
         Ok(State { measured: self.measured.start()?, begun: false, predicted: None })
     }
 
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        self.measured.exchanger()?;
+        Some((self as &dyn Any).downcast_ref::<Beside<Metrics>>()?)
+    }
+
     fn message(&self, state: &Self::State) -> Self::Message {
         (self.measured.message(&state.measured), !state.begun)
     }
@@ -114,5 +124,36 @@ impl<A: Algorithm<Output = MetricsOutput>> Algorithm for Beside<A> {
     fn finish(&self, state: Self::State) -> Result<MetricsOutput, LearnError> {
         let predictions = Some(self.predictions.result(state.predicted)?);
         Ok(MetricsOutput { predictions, ..self.measured.finish(state.measured)? })
+    }
+}
+
+/// The first step, which describes the predictions, is never exchanged.
+impl ReduceScatter for Beside<Metrics> {
+    type Routing = RankRouting;
+    type Request = <Metrics as ReduceScatter>::Request;
+    type OwnerCache = ();
+    type Reduced = <Metrics as ReduceScatter>::Reduced;
+
+    fn plan(&self, state: &mut Self::State, offer: ExchangeOffer) -> Option<RankPlan> {
+        self.measured.plan(&mut state.measured, offer)
+    }
+
+    fn split(&self, routing: &RankRouting, partial: Self::Partial) -> Vec<Option<Self::Partial>> {
+        let pieces = partial.0.map(|measured| self.measured.split(routing, measured)).unwrap_or_default();
+        pieces.into_iter().map(|piece| piece.map(|piece| Both(Some(piece), None))).collect()
+    }
+
+    fn reduce(
+        &self,
+        request: Self::Request,
+        chapters: &[()],
+        total: Option<Self::Partial>,
+        cache: &mut (),
+    ) -> Result<Self::Reduced, LearnError> {
+        self.measured.reduce(request, chapters, total.and_then(|both| both.0), cache)
+    }
+
+    fn gather(&self, state: &mut Self::State, results: Vec<Option<Self::Reduced>>) -> Result<Progress, LearnError> {
+        self.measured.gather(&mut state.measured, results)
     }
 }

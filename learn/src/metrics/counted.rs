@@ -3,10 +3,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::ranking::Span;
-use super::sums::Scored;
 use crate::algorithm::Merge;
-use crate::statistics::order::key;
 
 /// Distinct keys, ascending, with the rows of each class.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -40,18 +37,10 @@ impl TryFrom<Columns> for Counted {
 }
 
 impl Counted {
-    /// The rows of a span in one segment of a shard.
-    pub fn of(span: &Span, scored: &Scored) -> Self {
-        let (mut yes, mut no) = (Vec::new(), Vec::new());
-        for (score, target) in scored.scores.iter().zip(scored.target) {
-            let key = key(*score);
-            if key < span.first || key > span.last {
-                continue;
-            }
-            if *target == scored.positive { yes.push(key) } else { no.push(key) }
-        }
-        let mut out = Self::of_one(yes, |counted| &mut counted.positive);
-        out.merge(Self::of_one(no, |counted| &mut counted.negative));
+    /// Counts the keys of the positive and of the negative rows.
+    pub fn from_keys(positive: Vec<u64>, negative: Vec<u64>) -> Self {
+        let mut out = Self::of_one(positive, |counted| &mut counted.positive);
+        out.merge(Self::of_one(negative, |counted| &mut counted.negative));
         out
     }
 
@@ -149,12 +138,11 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::program::{decode, encode};
+    use crate::statistics::order::key;
 
     fn counted(rows: &[(f64, bool)]) -> Counted {
-        let scores: Vec<f64> = rows.iter().map(|(score, _)| *score).collect();
-        let target: Vec<f64> = rows.iter().map(|(_, positive)| f64::from(*positive)).collect();
-        let all = Span { ranking: 0, first: 0, last: u64::MAX, rows: 0, unit: true };
-        Counted::of(&all, &Scored { scores: &scores, target: &target, positive: 1.0, weight: None })
+        let keys = |class: bool| rows.iter().filter(|(_, positive)| *positive == class).map(|(score, _)| key(*score)).collect();
+        Counted::from_keys(keys(true), keys(false))
     }
 
     #[test]

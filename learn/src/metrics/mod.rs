@@ -1,13 +1,16 @@
 //! Exact distributed metrics. Each is a row of `table`; `sums` holds what follows from sums over
 //! rows, `multiclass` those that follow from a confusion matrix, `ranking` those that need rows in the order of their
-//! scores, `scoring` gives scores, `program` runs all over shards.
+//! scores, `scoring` gives scores, `program` runs all over shards. `ranker`, `cells` and `exchange` sort the scores on the
+//! workers.
 
 pub mod assess;
 mod beside;
+mod cells;
 mod clusters;
 mod counted;
 mod curves;
 mod decisions;
+mod exchange;
 pub mod fairness;
 pub mod formula;
 pub mod intervals;
@@ -15,6 +18,7 @@ mod losses;
 mod multiclass;
 mod program;
 mod queries;
+mod ranker;
 mod ranking;
 mod scoring;
 mod sums;

@@ -1,17 +1,20 @@
-//! `metrics`: scores every segment and measures it. The first step adds up sums and counts scores by their leading
-//! bits; where ranks are asked, crowded cells are refined, then every step collects a bounded number of rows. Of many
-//! classes each has a ranking of its own against all others; a few classes at a time are ranked, so that what workers
-//! keep and send stays bounded.
+//! `metrics`: scores every segment and measures it. The first step adds up sums. If a metric needs ranks, further steps sort
+//! the scores ([`super::ranker`]). With many classes, each is ranked against all others. Only a few classes are ranked at a
+//! time, which bounds the scores that workers keep.
 
 use serde::{Deserialize, Serialize};
 
 use super::MetricsOutput;
 use super::beside::beside;
+use super::cells::ScoreCell;
 use super::clusters::ClusterMetrics;
 use super::curves::Shape;
 use super::multiclass::{Confusion, Table, Tally};
 use super::queries::QueryMetrics;
-use super::ranking::{Cell, Entries, Scan, Span, spans};
+use super::ranker::{
+    RankPieces, RankProgress, RankResults, RankTask, RankingCells, compute_pieces, create_mismatch_error, reduce_pieces,
+};
+use super::ranking::Scan;
 use super::scoring::{GROUP, Kept, Names, Scoring, segments, wrong};
 use super::sums::{Scored, Sums};
 use super::table::{How, Metric, Outcome, TOO_LARGE, usual};
@@ -20,15 +23,17 @@ use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
 use crate::decision::EVEN;
 use crate::kernels::Level;
 use crate::model::{Model, Task};
+use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::program::{Program, ProgramSpec};
 use crate::shard::{EncodedShard, Segment};
 use crate::spill::{SectionReader, StateSection};
 use crate::statistics::compensated::Compensated;
 use crate::statistics::predictions::Predictions;
 use crate::statistics::profile::Draw;
-use crate::statistics::{PerSegment, Runs, merge_runs, params};
+use crate::statistics::{PerSegment, merge_runs, params};
 
-/// Rows whose scores one step may collect where `per_pass` is not given: a partial stays below 32 MiB.
+/// The default of `per_pass`, which keeps a partial at the coordinator below 32 MiB. It sets the boundaries of spans, and so
+/// the last bits of weighted metrics.
 pub const DEFAULT_PER_PASS: u64 = 1 << 20;
 
 #[derive(Deserialize)]
@@ -67,61 +72,35 @@ pub(super) struct Metrics {
 /// What is to be done next, and everything known so far.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct State {
-    phase: Phase,
     sums: PerSegment<Sums>,
     /// The first of the classes that are being ranked.
     first: usize,
-    /// Ascending cells of each of their rankings.
-    cells: Vec<Vec<Cell>>,
-    /// Spans still to be collected, the next one last.
-    spans: Vec<Span>,
+    /// The progress of their rankings, or `None` before the sums are known.
+    pub ranks: Option<RankProgress>,
     /// One for each ranking: class after class, each with its segments.
     scans: Vec<Scan>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Phase {
-    Sum,
-    Refine,
-    Collect,
-}
-
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Message {
-    /// Sums, and the first count of scores if ranks are asked.
     Sum,
-    /// Counts inside these cells of (ranking), all of one group of classes.
-    Refine(Vec<(usize, Cell)>),
-    /// Entries of these spans, all of one group of classes.
-    Collect(Vec<Span>),
+    /// The tasks all belong to one group of classes.
+    Rank(Vec<RankTask>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Partial {
-    Sum(Box<PerSegment<(Sums, Runs<u64, u64>)>>),
-    Refine(Vec<Runs<u64, u64>>),
-    Collect(Vec<Entries>),
+    Sum(Box<PerSegment<Sums>>),
+    Rank(RankPieces),
     /// The shard has no target, its scores are not numbers, or it is not as the schema says.
     Unfit,
-}
-
-impl Merge for (Sums, Runs<u64, u64>) {
-    fn merge(&mut self, right: Self) {
-        self.0.merge(right.0);
-        merge_runs(&mut self.1, right.1);
-    }
 }
 
 impl Merge for Partial {
     fn merge(&mut self, right: Self) {
         match (self, right) {
             (Partial::Sum(left), Partial::Sum(right)) => left.merge(*right),
-            (Partial::Refine(left), Partial::Refine(right)) => {
-                left.iter_mut().zip(right).for_each(|(l, r)| merge_runs(l, r));
-            }
-            (Partial::Collect(left), Partial::Collect(right)) if left.iter().zip(&right).all(|(l, r)| l.is_like(r)) => {
-                left.iter_mut().zip(right).for_each(|(l, r)| l.merge(r));
-            }
+            (Partial::Rank(left), Partial::Rank(right)) => merge_runs(left, right),
             (left, _) => *left = Partial::Unfit,
         }
     }
@@ -137,8 +116,7 @@ impl Metrics {
         let group_of = |ranking: usize| ranking / Segment::ALL.len() / GROUP * GROUP;
         match message {
             Message::Sum => (self.scoring.outputs == 1 || (self.ranked() && self.scoring.outputs <= GROUP)).then_some(0),
-            Message::Refine(cells) => cells.first().map(|(ranking, _)| group_of(*ranking)),
-            Message::Collect(spans) => spans.first().map(|span| group_of(span.ranking)),
+            Message::Rank(tasks) => tasks.first().map(|task| group_of(task.ranking)),
         }
     }
 
@@ -147,7 +125,6 @@ impl Metrics {
         let part = |segment: Segment| {
             let asked = self.scoring.segments[segment as usize] && !shard.range(segment).is_empty();
             let scored = scored(segment as usize).filter(|_| asked)?;
-            let counts = if self.ranked() { Cell::ALL.count(scored.scores) } else { Vec::new() };
             let total = |metric: &&Metric| {
                 let How::Term(term, ..) = metric.how else { return None };
                 Some(Compensated::of(scored.rows().filter(|(.., w)| *w > 0.0).map(|(f, y, w)| w * term(f, y))))
@@ -159,7 +136,7 @@ impl Metrics {
                 sums.shape = Shape::of(self.task, &scored);
             }
             sums.terms = self.metrics.iter().map(total).collect();
-            Some((sums, counts))
+            Some(sums)
         };
         Partial::Sum(Box::new(Segment::ALL.map(part)))
     }
@@ -188,83 +165,48 @@ impl Metrics {
             },
         }
         let sums = tallies.map(|tally| Some(tally.finish()).filter(|sums| sums.rows > 0));
-        Partial::Sum(Box::new(sums.map(|sums| Some((sums?, Vec::new())))))
+        Partial::Sum(Box::new(sums))
     }
 
     /// Takes in the first step's total.
-    fn take_sums(&self, state: &mut State, total: PerSegment<(Sums, Runs<u64, u64>)>) -> Result<(), LearnError> {
+    fn take_sums(&self, state: &mut State, total: PerSegment<Sums>) -> Result<(), LearnError> {
         for (i, (segment, part)) in Segment::ALL.into_iter().zip(total).enumerate() {
-            let Some((sums, counts)) = part else { continue };
+            let Some(sums) = part else { continue };
             check(self.task, segment, &sums)?;
-            state.cells[i] = Cell::ALL.split(counts).collect();
             if self.metrics.iter().any(|metric| matches!(metric.how, How::Tops(_))) {
                 let all = sums.decisions();
                 state.scans[i].tops = Some(Tops::new(all.positive, all.weight - all.positive));
             }
             state.sums[i] = Some(sums);
         }
-        if self.task == Task::Multiclass {
-            self.begin_group(state, 0);
-        }
         Ok(())
     }
 
-    /// Begins with the rankings of some classes: all their rows are one cell each.
-    fn begin_group(&self, state: &mut State, first: usize) {
-        state.first = first;
-        let cells = |sums: &Option<Sums>| sums.iter().map(|sums| Cell::whole(sums.rows)).collect();
-        state.cells = self.scoring.group(first).flat_map(|_| state.sums.iter().map(cells)).collect();
-    }
-
-    /// The number of the first ranking under way.
-    fn first_ranking(state: &State) -> usize {
-        state.first * Segment::ALL.len()
-    }
-
-    fn wide<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (usize, Cell)> + 'a {
-        let rankings = (Self::first_ranking(state)..).zip(&state.cells);
-        let cells = rankings.flat_map(|(ranking, cells)| cells.iter().map(move |c| (ranking, *c)));
-        cells.filter(|(_, c)| c.is_wide(self.per_pass))
-    }
-
-    /// Refines as long as a cell is too wide, then collects.
-    fn next_phase(&self, state: &mut State) -> Progress {
-        if self.wide(state).next().is_some() {
-            state.phase = Phase::Refine;
-            return Progress::Continue;
-        }
-        let first = Self::first_ranking(state);
-        for (i, cells) in state.cells.iter_mut().enumerate() {
-            let unit = state.sums[i % Segment::ALL.len()].as_ref().is_some_and(|s| s.unit);
-            state.spans.extend(spans(first + i, unit, &std::mem::take(cells), self.per_pass));
-        }
-        state.spans.reverse();
-        state.phase = Phase::Collect;
-        if state.spans.is_empty() { Progress::Done } else { Progress::Continue }
-    }
-
-    /// Goes on to the next classes when all spans are in.
-    fn after_spans(&self, state: &mut State) -> Progress {
-        let next = self.scoring.group(state.first).end;
-        if !state.spans.is_empty() {
-            return Progress::Continue;
-        }
-        if next >= self.scoring.outputs {
-            return Progress::Done;
-        }
-        self.begin_group(state, next);
-        self.next_phase(state)
-    }
-
-    /// The spans of the next step: as many as it may collect, at least one.
-    fn next_spans(&self, state: &State) -> Vec<Span> {
-        let mut rows = 0u64;
-        let fits = |span: &&Span| {
-            let first = rows == 0;
-            rows += span.rows;
-            first || rows <= self.per_pass
+    /// Starts to rank the group of classes from `first` on, if there is one.
+    fn begin_group(&self, state: &mut State, first: usize) -> Progress {
+        let classes = self.scoring.group(first);
+        let create = |ranking: usize| {
+            let sums = state.sums[ranking % Segment::ALL.len()].as_ref()?;
+            let cells = vec![ScoreCell::cover_all(sums.rows)];
+            Some(RankingCells { ranking, is_unweighted: sums.unit, start: state.scans[ranking], cells })
         };
-        state.spans.iter().rev().take_while(fits).copied().collect()
+        let rankings = (classes.start * Segment::ALL.len()..classes.end * Segment::ALL.len()).filter_map(create);
+        let ranks = RankProgress::new(rankings.collect(), self.per_pass);
+        let progress = if ranks.is_done() { Progress::Done } else { Progress::Continue };
+        (state.first, state.ranks) = (first, Some(ranks));
+        progress
+    }
+
+    /// Applies the outcomes of a ranking step, and goes on to the next group of classes after the last one.
+    pub fn apply_ranks(&self, state: &mut State, results: RankResults) -> Result<Progress, LearnError> {
+        let ranks = state.ranks.as_mut().ok_or_else(create_mismatch_error)?;
+        ranks.apply(results)?;
+        if !ranks.is_done() {
+            return Ok(Progress::Continue);
+        }
+        ranks.append_to(&mut state.scans);
+        let next = self.scoring.group(state.first).end;
+        Ok(self.begin_group(state, next))
     }
 
     fn value(&self, at: usize, sums: &Sums, table: Option<&Table>, scans: &[Scan]) -> Outcome {
@@ -357,20 +299,21 @@ impl Algorithm for Metrics {
     fn start(&self) -> Result<State, LearnError> {
         let segments = Segment::ALL.len();
         Ok(State {
-            phase: Phase::Sum,
             sums: PerSegment::default(),
             first: 0,
-            cells: vec![Vec::new(); segments],
-            spans: Vec::new(),
+            ranks: None,
             scans: vec![Scan::default(); self.scoring.outputs * segments],
         })
     }
 
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        if self.ranked() { Some(self) } else { None }
+    }
+
     fn message(&self, state: &State) -> Message {
-        match state.phase {
-            Phase::Sum => Message::Sum,
-            Phase::Refine => Message::Refine(self.wide(state).collect()),
-            Phase::Collect => Message::Collect(self.next_spans(state)),
+        match &state.ranks {
+            None => Message::Sum,
+            Some(ranks) => Message::Rank(ranks.plan_tasks().into_iter().map(|planned| planned.task).collect()),
         }
     }
 
@@ -423,16 +366,7 @@ impl Algorithm for Metrics {
                 Some(self.sum_classes(shard, target, local.of(0).filter(|_| kept.is_some())))
             }
             Message::Sum => Some(self.sum(shard, scored)),
-            Message::Refine(cells) => {
-                let counts = cells.iter().filter_map(|(ranking, cell)| scored(*ranking).map(|s| cell.count(s.scores)));
-                let counts: Vec<_> = counts.collect();
-                counts.iter().any(|c| !c.is_empty()).then_some(Partial::Refine(counts))
-            }
-            Message::Collect(spans) => {
-                let entries = spans.iter().filter_map(|span| scored(span.ranking).map(|s| Entries::of(span, &s)));
-                let entries: Vec<_> = entries.collect();
-                entries.iter().any(|e| !e.is_empty()).then_some(Partial::Collect(entries))
-            }
+            Message::Rank(tasks) => Some(compute_pieces(tasks, scored)).filter(|pieces| !pieces.is_empty()).map(Partial::Rank),
         }
     }
 
@@ -444,25 +378,12 @@ impl Algorithm for Metrics {
             }
             Some(Partial::Sum(total)) => {
                 self.take_sums(state, *total)?;
-                Ok(if self.ranked() { self.next_phase(state) } else { Progress::Done })
+                Ok(if self.ranked() { self.begin_group(state, 0) } else { Progress::Done })
             }
-            Some(Partial::Refine(counts)) => {
-                let mut counts = counts.into_iter();
-                for cells in &mut state.cells {
-                    let refined = std::mem::take(cells).into_iter().flat_map(|cell| {
-                        let split = cell.is_wide(self.per_pass).then(|| counts.next()).flatten();
-                        split.map_or_else(|| vec![cell], |counts| cell.split(counts).collect())
-                    });
-                    *cells = refined.collect();
-                }
-                Ok(self.next_phase(state))
-            }
-            Some(Partial::Collect(entries)) => {
-                for (entries, span) in entries.iter().zip(self.next_spans(state)) {
-                    state.scans[span.ranking].take(entries);
-                    state.spans.pop();
-                }
-                Ok(self.after_spans(state))
+            Some(Partial::Rank(pieces)) => {
+                let tasks = state.ranks.iter().flat_map(RankProgress::plan_tasks);
+                let results = reduce_pieces((0..).zip(tasks.map(|planned| planned.start)).collect(), pieces)?;
+                self.apply_ranks(state, results)
             }
         }
     }
@@ -483,7 +404,7 @@ impl Algorithm for Metrics {
 
 /// `metrics` with its parameters checked: `task` (binary, regression, multiclass, ranking), `model` (as JSON) or `scores` (the name
 /// of a numeric column that holds them; of many classes the names of all), `metrics` (names; the usual ones), `segments` (names; all), `per_pass`
-/// (rows that one step collects), `draw` (of training rows, for which the model's predictions are described).
+/// (distinct scores of a span, and of a step that the coordinator merges), `draw` (of training rows, for which the model's predictions are described).
 pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     let mut params: Params = params(spec)?;
     let (model, segments) = (params.model.take(), segments(&params.segments)?);

@@ -1,6 +1,5 @@
-//! Exact ranks: scores as order-preserving keys, cut into spans of bounded size; a span's distinct keys with the
-//! weights of both classes come along the tree, and a scan over descending spans adds up area and precision.
-//! Without weights everything is a count, so the area is an exact integer.
+//! Exact ranks: scores as order-preserving keys, the distinct keys of a span with the weights of both classes, and the scan
+//! over them that adds up area and precision. Without weights everything is a count, so the area is an exact integer.
 
 use std::ops::AddAssign;
 
@@ -14,101 +13,21 @@ use crate::statistics::compensated::Compensated;
 use crate::statistics::order::key;
 use crate::statistics::{Runs, merge_runs, runs_of_sorted};
 
-const KEY_BITS: u32 = 64;
-/// Bits of a key that the first count looks at: sign, exponent and four bits of the fraction.
-const FIRST_BITS: u32 = 16;
-/// Bits that a refinement adds.
-const NEXT_BITS: u32 = 12;
-/// Cells are counted in an array where there are at most 2 to this power of them a row; else rows are sorted.
-const DENSE_FROM: u32 = 4;
-
-/// Keys that share their first `depth` bits.
+/// The keys from `first` to `last`, both inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Cell {
-    prefix: u64,
-    depth: u32,
-    rows: u64,
-}
-
-impl Cell {
-    /// Every key.
-    pub const ALL: Cell = Cell { prefix: 0, depth: 0, rows: 0 };
-
-    /// Every key of so many rows.
-    pub fn whole(rows: u64) -> Cell {
-        Cell { rows, ..Cell::ALL }
-    }
-
-    fn step(self) -> u32 {
-        if self.depth == 0 { FIRST_BITS } else { NEXT_BITS }
-    }
-
-    fn first(self) -> u64 {
-        if self.depth == 0 { 0 } else { self.prefix << (KEY_BITS - self.depth) }
-    }
-
-    fn last(self) -> u64 {
-        self.first() | u64::MAX.checked_shr(self.depth).unwrap_or(0)
-    }
-
-    fn holds(self, key: u64) -> bool {
-        (self.first()..=self.last()).contains(&key)
-    }
-
-    /// Whether it holds too many rows for one step and can still be split.
-    pub fn is_wide(self, limit: u64) -> bool {
-        self.rows > limit && self.depth < KEY_BITS
-    }
-
-    /// Rows of the scores in the cell by their next bits.
-    pub fn count(self, scores: &[f64]) -> Runs<u64, u64> {
-        let step = self.step();
-        let shift = KEY_BITS - self.depth - step;
-        let keys = scores.iter().map(|s| key(*s)).filter(|k| self.holds(*k));
-        if scores.len() << DENSE_FROM >= 1 << step {
-            let base = self.prefix << step;
-            let mut counts = vec![0_u64; 1 << step];
-            keys.for_each(|k| counts[((k >> shift) - base) as usize] += 1);
-            let met = counts.into_iter().enumerate().filter(|(_, rows)| *rows > 0);
-            return met.map(|(i, rows)| (base + i as u64, rows)).collect();
-        }
-        let mut prefixes: Vec<u64> = keys.map(|k| k >> shift).collect();
-        prefixes.sort_unstable();
-        runs_of_sorted(prefixes.into_iter().map(|p| (p, 1)))
-    }
-
-    /// The cells that a count splits it into.
-    pub fn split(self, counts: Runs<u64, u64>) -> impl Iterator<Item = Cell> {
-        let depth = self.depth + self.step();
-        counts.into_iter().map(move |(prefix, rows)| Cell { prefix, depth, rows })
-    }
-}
-
-/// Neighbouring cells of a ranking (a segment's rows by one score) that one step collects; `first` to `last` key, both
-/// inclusive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Span {
-    pub ranking: usize,
+pub(super) struct KeyRange {
     pub first: u64,
     pub last: u64,
-    pub rows: u64,
-    /// Every weight of the segment is 1.
-    pub unit: bool,
 }
 
-/// Ascending cells of a ranking as descending spans of at most `limit` rows (a single cell may hold more).
-pub(super) fn spans(ranking: usize, unit: bool, cells: &[Cell], limit: u64) -> Vec<Span> {
-    let mut out: Vec<Span> = Vec::new();
-    for cell in cells.iter().rev() {
-        match out.last_mut() {
-            Some(span) if span.rows + cell.rows <= limit => {
-                span.first = cell.first();
-                span.rows += cell.rows;
-            }
-            _ => out.push(Span { ranking, first: cell.first(), last: cell.last(), rows: cell.rows, unit }),
-        }
+/// Returns the position of the range that contains a key, among disjoint ranges in ascending order.
+#[inline]
+pub(super) fn find_range(ranges: &[KeyRange], key: u64) -> Option<usize> {
+    if key < ranges.first()?.first || key > ranges.last()?.last {
+        return None;
     }
-    out
+    let position = ranges.partition_point(|range| range.last < key);
+    (ranges[position].first <= key).then_some(position)
 }
 
 /// An amount of each class.
@@ -140,15 +59,25 @@ pub(super) enum Entries {
 }
 
 impl Entries {
-    /// Entries of a span in one segment of a shard; rows with equal keys are added in their order.
-    pub fn of(span: &Span, scored: &Scored) -> Self {
-        if span.unit {
-            return Entries::Unit(Counted::of(span, scored));
+    /// Returns the entries of each range in one segment of a shard. Rows with equal keys are added in their order.
+    pub fn collect(ranges: &[KeyRange], is_unweighted: bool, scored: &Scored) -> Vec<Self> {
+        let locate = |(score, target, weight): (f64, f64, f64)| {
+            let key = key(score);
+            Some((find_range(ranges, key)?, key, target == scored.positive, weight))
+        };
+        let rows = scored.rows().filter_map(locate);
+        if is_unweighted {
+            let mut keys = vec![[Vec::new(), Vec::new()]; ranges.len()];
+            rows.for_each(|(range, key, is_positive, _)| keys[range][usize::from(is_positive)].push(key));
+            return keys.into_iter().map(|[negative, positive]| Entries::Unit(Counted::from_keys(positive, negative))).collect();
         }
-        let keyed = scored.rows().map(|(s, y, w)| (key(s), y == scored.positive, w));
-        let mut rows: Vec<_> = keyed.filter(|(k, ..)| (span.first..=span.last).contains(k)).collect();
-        rows.sort_by_key(|(k, ..)| *k);
-        Entries::Weighted(runs_of_sorted(rows.into_iter().map(|(k, positive, w)| (k, Classes::of(positive, w)))))
+        let mut keys = vec![Vec::new(); ranges.len()];
+        rows.for_each(|(range, key, is_positive, weight)| keys[range].push((key, Classes::of(is_positive, weight))));
+        let sort = |mut rows: Vec<(u64, Classes<f64>)>| {
+            rows.sort_by_key(|(key, _)| *key);
+            Entries::Weighted(runs_of_sorted(rows))
+        };
+        keys.into_iter().map(sort).collect()
     }
 
     /// Whether both are counted, or both weighed.
@@ -193,7 +122,28 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// Takes in the next lower span.
+    /// Returns the scan of a span that has these weights above it. `self` has no rows yet, and the sums of the result will
+    /// cover that span alone.
+    pub fn skip(self, positive: Compensated, negative: Compensated, is_unweighted: bool) -> Self {
+        let tops = self.tops.map(|tops| tops.skip(positive.value(), negative.value()));
+        match is_unweighted {
+            true => Self { counts: (positive.value() as u64, negative.value() as u64), tops, ..self },
+            false => Self { positive, negative, tops, ..self },
+        }
+    }
+
+    /// Adds the finished scan of the next lower span.
+    pub fn append(&mut self, lower: &Self) {
+        (self.counts, self.positive, self.negative) = (lower.counts, lower.positive, lower.negative);
+        self.twice_area += lower.twice_area;
+        self.area += lower.area;
+        self.precision += lower.precision;
+        if let (Some(tops), Some(lower)) = (&mut self.tops, &lower.tops) {
+            tops.append(lower);
+        }
+    }
+
+    /// Adds the entries of its span.
     pub fn take(&mut self, entries: &Entries) {
         match entries {
             Entries::Unit(counted) => counted.descending().for_each(|(positive, negative)| self.count(positive, negative)),
@@ -249,31 +199,3 @@ impl Scan {
 }
 
 const ONE_CLASS: &str = "the segment has one class only";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cells_cover_their_keys() {
-        let scores = [0.1, 0.3, 0.3, 0.9, -2.0];
-        let mut cells: Vec<Cell> = Cell::ALL.split(Cell::ALL.count(&scores)).collect();
-        for _ in 0..4 {
-            cells = cells.into_iter().flat_map(|c| c.split(c.count(&scores)).collect::<Vec<_>>()).collect();
-            assert_eq!(cells.iter().map(|c| c.rows).sum::<u64>(), 5);
-        }
-        assert_eq!(
-            cells.iter().map(|c| (c.first(), c.last())).collect::<Vec<_>>(),
-            [-2.0, 0.1, 0.3, 0.9].map(|s| (key(s), key(s)))
-        );
-        assert!(cells.iter().all(|c| !c.is_wide(0)));
-    }
-
-    #[test]
-    fn spans_descend_and_stay_below_the_limit() {
-        let cell = |prefix, rows| Cell { prefix, depth: 16, rows };
-        let found = spans(1, true, &[cell(1, 3), cell(2, 9), cell(5, 2), cell(6, 2)], 5);
-        assert_eq!(found.iter().map(|s| s.rows).collect::<Vec<_>>(), [4, 9, 3]);
-        assert_eq!((found[0].first, found[0].last), (5 << 48, (7 << 48) - 1));
-    }
-}

@@ -26,6 +26,20 @@ impl Tops {
         Self { all: (positive, negative), ..Self::default() }
     }
 
+    /// Returns the state for a span that has these weights above it. A share that ends above the span finds nothing in it.
+    pub fn skip(self, positive: f64, negative: f64) -> Self {
+        let reaches_span = |percent: u8| (self.all.0 + self.all.1) * f64::from(percent) / 100.0 >= positive + negative;
+        let found = PERCENTS.map(|percent| if reaches_span(percent) { positive } else { 0.0 });
+        Self { met: (positive, negative), found, ..self }
+    }
+
+    /// Adds the finished state of the next lower span.
+    pub fn append(&mut self, lower: &Self) {
+        self.met = lower.met;
+        self.apart = self.apart.max(lower.apart);
+        self.found.iter_mut().zip(lower.found).for_each(|(found, lower)| *found = found.max(lower));
+    }
+
     /// Takes in the rows of the next lower score. Where a share ends among them, they count in part.
     pub fn take(&mut self, positive: f64, negative: f64) {
         let (before, own) = (self.met.0 + self.met.1, positive + negative);

@@ -1,16 +1,26 @@
-//! `duplicates`: how many rows have a row id that another row before them has, exactly. A first step counts ids
-//! by their top 16 bits; then a step per range of ids collects the distinct ones, so no partial grows past a bound.
+//! `duplicates`: the exact number of rows whose row id an earlier row has. The first step counts the rows. Each further step
+//! collects the distinct ids of as large a range as fits into memory. Ids are hashes, so the width of a range gives its size.
+//! Workers own parts of the range, and send the coordinator only their counts.
+
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Runs, merge_runs, params, runs_of_sorted};
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
+use crate::program::reduce_scatter::{
+    ErasedReduceScatter, ExchangeOffer, ExchangePlan, ReduceScatter, ShuffleCapacity, repeat_task,
+};
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::EncodedShard;
 
-const BIN_BITS: u32 = 16;
+/// Ranges of ids are given by this many leading bits.
+const PREFIX_BITS: u32 = 32;
+const PREFIXES: u64 = 1 << PREFIX_BITS;
+/// The encoded size of a distinct id.
+const BYTES_PER_ID: u64 = 20;
 
-/// Ids that one step may collect where `per_pass` is not given.
+/// The default of `per_pass`.
 pub const DEFAULT_PER_PASS: u64 = 1_000_000;
 
 /// Most repeated ids that are told.
@@ -30,30 +40,39 @@ pub struct DuplicatesOutput {
     pub repeated: Vec<String>,
 }
 
-/// What is known so far, and which ranges are still to be collected.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct State {
-    rows: u64,
+    /// `None` before the rows are counted.
+    rows: Option<u64>,
+    /// The first prefix that is not collected yet.
+    next_prefix: u64,
+    found: IdSummary,
+    /// The workers of the next step.
+    #[serde(skip)]
+    capacity: ShuffleCapacity,
+}
+
+/// The outcome of a range of ids.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct IdSummary {
     distinct: u64,
-    /// First and last bin of each range, the next one last.
-    ranges: Vec<(u32, u32)>,
+    /// The smallest ids that several rows have.
     repeated: Vec<u128>,
 }
 
-/// What a step asks for.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
-    /// Rows by the top bits of the id.
+    /// Asks for the number of rows.
     Count,
-    /// Distinct ids whose top bits lie between these, both inclusive.
-    Collect(u32, u32),
+    /// Asks for the distinct ids with these prefixes.
+    Collect(Range<u64>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Partial {
     /// A shard had rows but no ids.
     NoIds,
-    Bins(Runs<u32, u64>),
+    Rows(u64),
     Ids(Runs<u128, Seen>),
 }
 
@@ -70,7 +89,7 @@ impl std::ops::AddAssign for Seen {
 impl Merge for Partial {
     fn merge(&mut self, right: Self) {
         match (self, right) {
-            (Partial::Bins(left), Partial::Bins(right)) => merge_runs(left, right),
+            (Partial::Rows(left), Partial::Rows(right)) => *left += right,
             (Partial::Ids(left), Partial::Ids(right)) => merge_runs(left, right),
             (left, _) => *left = Partial::NoIds,
         }
@@ -93,28 +112,43 @@ struct Duplicates {
     params: Params,
 }
 
-fn bin(id: u128) -> u32 {
-    (id >> (u128::BITS - BIN_BITS)) as u32
+fn extract_prefix(id: u128) -> u64 {
+    (id >> (u128::BITS - PREFIX_BITS)) as u64
 }
 
-/// Neighbouring bins in ranges of at most `limit` rows (a single bin may hold more), the first range last.
-fn ranges(bins: &Runs<u32, u64>, limit: u64) -> Vec<(u32, u32)> {
-    let mut out: Vec<(u32, u32)> = Vec::new();
-    let mut held = u64::MAX;
-    for (bin, rows) in bins {
-        match out.last_mut() {
-            Some(range) if held.saturating_add(*rows) <= limit => {
-                range.1 = *bin;
-                held += rows;
-            }
-            _ => {
-                out.push((*bin, *bin));
-                held = *rows;
-            }
+fn create_no_ids_error() -> LearnError {
+    LearnError::Data("the rows have no row ids: read them with their key".into())
+}
+
+fn summarize_ids(total: Option<Partial>) -> Result<IdSummary, LearnError> {
+    match total {
+        None => Ok(IdSummary::default()),
+        Some(Partial::Ids(ids)) => {
+            let repeated = ids.iter().filter(|(_, seen)| seen.0).map(|(id, _)| *id).take(TOLD).collect();
+            Ok(IdSummary { distinct: ids.len() as u64, repeated })
         }
+        Some(Partial::NoIds | Partial::Rows(_)) => Err(create_no_ids_error()),
     }
-    out.reverse();
-    out
+}
+
+impl Duplicates {
+    /// Returns the prefixes of the next step, or `None` before the rows are counted.
+    fn select_prefixes(&self, state: &State) -> Option<Range<u64>> {
+        let room = u128::from(state.capacity.rows_per_step(self.params.per_pass).max(1));
+        let width = (room << PREFIX_BITS).div_ceil(u128::from(state.rows?.max(1)));
+        Some(state.next_prefix..state.next_prefix + width.min(u128::from(PREFIXES - state.next_prefix)) as u64)
+    }
+
+    /// Completes a step with the summaries of its ranges, in ascending order.
+    fn apply_summaries(&self, state: &mut State, summaries: impl IntoIterator<Item = IdSummary>) -> Progress {
+        for summary in summaries {
+            state.found.distinct += summary.distinct;
+            state.found.repeated.extend(summary.repeated);
+            state.found.repeated.truncate(TOLD);
+        }
+        state.next_prefix = self.select_prefixes(state).map_or(PREFIXES, |prefixes| prefixes.end);
+        if state.next_prefix == PREFIXES { Progress::Done } else { Progress::Continue }
+    }
 }
 
 impl Algorithm for Duplicates {
@@ -126,14 +160,15 @@ impl Algorithm for Duplicates {
     type Output = DuplicatesOutput;
 
     fn start(&self) -> Result<State, LearnError> {
-        Ok(State { rows: 0, distinct: 0, ranges: Vec::new(), repeated: Vec::new() })
+        Ok(State::default())
+    }
+
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        Some(self)
     }
 
     fn message(&self, state: &State) -> Message {
-        match state.ranges.last() {
-            Some((first, last)) => Message::Collect(*first, *last),
-            None => Message::Count,
-        }
+        self.select_prefixes(state).map_or(Message::Count, Message::Collect)
     }
 
     fn partial(&self, message: &Message, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
@@ -142,13 +177,9 @@ impl Algorithm for Duplicates {
         }
         let Some(ids) = &shard.row_ids else { return Some(Partial::NoIds) };
         match message {
-            Message::Count => {
-                let mut bins: Vec<u32> = ids.iter().map(|id| bin(*id)).collect();
-                bins.sort_unstable();
-                Some(Partial::Bins(runs_of_sorted(bins.into_iter().map(|b| (b, 1)))))
-            }
-            Message::Collect(first, last) => {
-                let mut wanted: Vec<u128> = ids.iter().copied().filter(|id| (*first..=*last).contains(&bin(*id))).collect();
+            Message::Count => Some(Partial::Rows(ids.len() as u64)),
+            Message::Collect(prefixes) => {
+                let mut wanted: Vec<u128> = ids.iter().copied().filter(|id| prefixes.contains(&extract_prefix(*id))).collect();
                 wanted.sort_unstable();
                 Some(wanted)
                     .filter(|w| !w.is_empty())
@@ -158,35 +189,62 @@ impl Algorithm for Duplicates {
     }
 
     fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
-        match total {
-            Some(Partial::NoIds) => {
-                return Err(LearnError::Data("the rows have no row ids: read them with their key".into()));
-            }
-            Some(Partial::Bins(bins)) => {
-                state.rows = bins.iter().map(|(_, rows)| rows).sum();
-                state.ranges = ranges(&bins, self.params.per_pass);
-            }
-            Some(Partial::Ids(ids)) => {
-                state.distinct += ids.len() as u64;
-                let room = TOLD - state.repeated.len();
-                state.repeated.extend(ids.iter().filter(|(_, seen)| seen.0).map(|(id, _)| *id).take(room));
-                state.ranges.pop();
-            }
-            None => {
-                state.ranges.pop();
-            }
+        if let Some(Partial::Rows(rows)) = total {
+            state.rows = Some(rows);
+            return Ok(Progress::Continue);
         }
-        Ok(if state.ranges.is_empty() { Progress::Done } else { Progress::Continue })
+        Ok(self.apply_summaries(state, [summarize_ids(total)?]))
     }
 
     fn finish(&self, state: State) -> Result<DuplicatesOutput, LearnError> {
-        let State { rows, distinct, repeated, .. } = state;
+        let (rows, IdSummary { distinct, repeated }) = (state.rows.unwrap_or_default(), state.found);
         let repeated = repeated.iter().map(|id| format!("{id:x}")).collect();
         Ok(DuplicatesOutput { rows, distinct, duplicates: rows - distinct, repeated })
     }
 }
 
-/// `duplicates` with its parameters checked: `per_pass` (rows whose ids one step collects, default 1,000,000).
+impl ReduceScatter for Duplicates {
+    /// The first prefix of each partition.
+    type Routing = Vec<u64>;
+    type Request = ();
+    type OwnerCache = ();
+    type Reduced = IdSummary;
+
+    fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<ExchangePlan<Vec<u64>, ()>> {
+        state.capacity = offer.shuffle;
+        let prefixes = self.select_prefixes(state)?;
+        let width = prefixes.end - prefixes.start;
+        let rows = ((u128::from(state.rows?) * u128::from(width)) >> PREFIX_BITS) as u64;
+        if offer.shuffle.workers == 0 || rows * BYTES_PER_ID < offer.min_bytes {
+            return None;
+        }
+        let partitions = offer.shuffle.count_partitions(rows);
+        let routing = (0..partitions as u64).map(|index| prefixes.start + width * index / partitions as u64).collect();
+        Some(ExchangePlan { routing, tasks: repeat_task(partitions, || ()) })
+    }
+
+    fn split(&self, starts: &Vec<u64>, partial: Partial) -> Vec<Option<Partial>> {
+        let Partial::Ids(mut ids) = partial else { return starts.iter().map(|_| Some(Partial::NoIds)).collect() };
+        let cut_tail = |start: &u64| {
+            let tail = ids.split_off(ids.partition_point(|(id, _)| extract_prefix(*id) < *start));
+            ids.shrink_to_fit();
+            (!tail.is_empty()).then_some(Partial::Ids(tail))
+        };
+        let mut pieces: Vec<Option<Partial>> = starts.iter().rev().map(cut_tail).collect();
+        pieces.reverse();
+        pieces
+    }
+
+    fn reduce(&self, (): (), _: &[()], total: Option<Partial>, (): &mut ()) -> Result<IdSummary, LearnError> {
+        summarize_ids(total)
+    }
+
+    fn gather(&self, state: &mut State, results: Vec<Option<IdSummary>>) -> Result<Progress, LearnError> {
+        Ok(self.apply_summaries(state, results.into_iter().flatten()))
+    }
+}
+
+/// `duplicates` with its parameters checked: `per_pass` (the rows of a step that the coordinator merges).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     Ok(Box::new(Erased(Duplicates { params: params(spec)? })))
 }

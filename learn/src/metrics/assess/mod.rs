@@ -3,6 +3,7 @@
 //! of them. Cases go in waves, so that what a step collects stays bounded.
 
 mod cases;
+mod exchange;
 mod waves;
 
 use std::collections::BTreeMap;

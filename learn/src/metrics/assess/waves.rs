@@ -1,12 +1,16 @@
 //! The steps of an assessment: a count of rows and slices, then the measurements of some cases side by side, wave after wave.
 
+use std::any::Any;
+
 use serde::{Deserialize, Serialize};
 
 use super::cases::{Case, Cases, Common, MOST_SLICES};
 use super::{Assessed, Measured, Values};
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
 use crate::metrics::formula::Total;
+use crate::metrics::program::Metrics;
 use crate::metrics::{DEFAULT_PER_PASS, MetricsOutput};
+use crate::program::reduce_scatter::{ErasedReduceScatter, ShuffleCapacity};
 use crate::shard::EncodedShard;
 use crate::statistics::{Runs, merge_runs};
 
@@ -26,8 +30,22 @@ pub(super) struct State<S> {
     /// Cases to come with their rows, the next one last.
     waiting: Vec<(Case, u64)>,
     /// None before the rows are counted.
-    wave: Vec<(Case, S)>,
+    pub wave: Vec<RunningCase<S>>,
     found: Assessed,
+    /// The workers of the next step.
+    #[serde(skip)]
+    pub capacity: ShuffleCapacity,
+}
+
+/// A case of the current wave.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RunningCase<S> {
+    case: Case,
+    /// The scores that workers keep for it.
+    scores: u64,
+    /// The totals of its terms, or `None` before its first step.
+    terms: Option<Vec<Total>>,
+    pub state: S,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -75,7 +93,7 @@ pub(super) struct Local<L> {
 }
 
 impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
-    fn plan(&self, state: &mut State<A::State>, rows: u64, slicings: Vec<Runs<Values, u64>>) -> Result<(), LearnError> {
+    fn plan_cases(&self, state: &mut State<A::State>, rows: u64, slicings: Vec<Runs<Values, u64>>) -> Result<(), LearnError> {
         state.waiting = self.cases.whole().map(|case| (case, rows)).collect();
         for (slicing, slices) in slicings.into_iter().enumerate() {
             if slices.len() > MOST_SLICES {
@@ -104,18 +122,59 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
         Made { case: case.clone(), rows, totals, local }
     }
 
-    fn next_wave(&self, state: &mut State<A::State>) -> Result<(), LearnError> {
-        let mut room = DEFAULT_PER_PASS / self.cases.outputs.max(1) as u64;
-        let held = |(case, rows): &(Case, u64)| if self.is_passing(case) { 0 } else { *rows };
+    /// Fills the next wave if the current one has ended.
+    fn next_wave(&self, state: &mut State<A::State>) -> Result<Progress, LearnError> {
+        if !state.wave.is_empty() {
+            return Ok(Progress::Continue);
+        }
+        // All rows of a wave may lie on one worker, as when the table is sorted by the column of the slices. Half of that
+        // worker's capacity is left for the scores that it keeps.
+        let mut room = DEFAULT_PER_PASS.max(state.capacity.rows_per_worker() / 2);
+        let outputs = self.cases.outputs.max(1) as u64;
+        let held = |(case, rows): &(Case, u64)| if self.is_passing(case) { 0 } else { rows.saturating_mul(outputs) };
         while let Some(next) =
             state.waiting.pop_if(|next| state.wave.is_empty() || (held(next) <= room && state.wave.len() < AT_ONCE))
         {
-            room = room.saturating_sub(held(&next));
-            let (case, _) = next;
+            let (scores, (case, _)) = (held(&next), next);
+            room = room.saturating_sub(scores);
             let start = self.each[case.model()].start()?;
-            state.wave.push((case, start));
+            state.wave.push(RunningCase { case, scores, terms: None, state: start });
         }
-        Ok(())
+        Ok(if state.wave.is_empty() { Progress::Done } else { Progress::Continue })
+    }
+
+    /// Returns how many leading cases of the wave take part in the next step. That is all of them, unless the capacity has
+    /// shrunk since the wave began. Cases that have begun never share a step with cases that have not.
+    pub fn count_active(&self, state: &State<A::State>) -> usize {
+        let Some((first, others)) = state.wave.split_first() else { return 0 };
+        let mut room = DEFAULT_PER_PASS.max(state.capacity.rows_per_worker()).saturating_sub(first.scores);
+        let joins = |running: &&RunningCase<A::State>| {
+            let fits = running.scores <= room;
+            room = room.saturating_sub(running.scores);
+            fits && running.terms.is_some() == first.terms.is_some()
+        };
+        1 + others.iter().take_while(joins).count()
+    }
+
+    /// Calls `update` with each active case and its outcome of a step, and records the cases that are done.
+    pub fn update_wave<T>(
+        &self,
+        state: &mut State<A::State>,
+        outcomes: Vec<T>,
+        update: impl Fn(&A, &mut RunningCase<A::State>, T) -> Result<Progress, LearnError>,
+    ) -> Result<Progress, LearnError> {
+        let mut outcomes = outcomes.into_iter();
+        for mut running in std::mem::take(&mut state.wave) {
+            let measurement = &self.each[running.case.model()];
+            match outcomes.next().map(|outcome| update(measurement, &mut running, outcome)).transpose()? {
+                None | Some(Progress::Continue) => state.wave.push(running),
+                Some(Progress::Done) => {
+                    let output = measurement.finish(running.state)?;
+                    self.keep(&mut state.found, running.case, output, &running.terms.unwrap_or_default());
+                }
+            }
+        }
+        self.next_wave(state)
     }
 
     /// Notes what a case came to.
@@ -158,11 +217,17 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Algorithm for Waves<A> 
             replicates: blank(asked.replicates as usize),
             shuffled: vec![blank(asked.repeats as usize); if asked.repeats > 0 { asked.features } else { 0 }],
         };
-        Ok(State { waiting: Vec::new(), wave: Vec::new(), found })
+        Ok(State { waiting: Vec::new(), wave: Vec::new(), found, capacity: ShuffleCapacity::default() })
+    }
+
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        self.each.first()?.exchanger()?;
+        Some((self as &dyn Any).downcast_ref::<Waves<Metrics>>()?)
     }
 
     fn message(&self, state: &Self::State) -> Self::Message {
-        state.wave.iter().map(|(case, state)| (case.clone(), self.each[case.model()].message(state))).collect()
+        let active = state.wave[..self.count_active(state)].iter();
+        active.map(|running| (running.case.clone(), self.each[running.case.model()].message(&running.state))).collect()
     }
 
     fn advance(&self, wave: &Self::Message, _: &[()], shard: &EncodedShard, local: &mut Self::Local) {
@@ -211,28 +276,19 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Algorithm for Waves<A> 
 
     fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<Progress, LearnError> {
         match total {
-            None => return Ok(Progress::Done),
+            None => Ok(Progress::Done),
             Some(Partial::Unfit) => {
-                return Err(LearnError::Data("rows cannot be measured: their columns are not those of the model".into()));
+                Err(LearnError::Data("rows cannot be measured: their columns are not those of the model".into()))
             }
-            Some(Partial::Count(rows, slicings)) => self.plan(state, rows, slicings)?,
-            Some(Partial::Wave(totals)) => {
-                for ((case, mut own), (total, terms)) in std::mem::take(&mut state.wave).into_iter().zip(totals) {
-                    let measurement = &self.each[case.model()];
-                    match measurement.update(&mut own, total)? {
-                        Progress::Continue => state.wave.push((case, own)),
-                        Progress::Done => {
-                            let terms: Vec<Total> = terms.into_iter().flatten().collect();
-                            self.keep(&mut state.found, case, measurement.finish(own)?, &terms);
-                        }
-                    }
-                }
+            Some(Partial::Count(rows, slicings)) => {
+                self.plan_cases(state, rows, slicings)?;
+                self.next_wave(state)
             }
+            Some(Partial::Wave(totals)) => self.update_wave(state, totals, |measurement, running, (total, terms)| {
+                running.terms.get_or_insert_with(|| terms.into_iter().flatten().collect());
+                measurement.update(&mut running.state, total)
+            }),
         }
-        if state.wave.is_empty() {
-            self.next_wave(state)?;
-        }
-        Ok(if state.wave.is_empty() { Progress::Done } else { Progress::Continue })
     }
 
     fn finish(&self, mut state: Self::State) -> Result<Assessed, LearnError> {

@@ -1,0 +1,49 @@
+//! Reduce-scatter for the exact ranks of all cases of a wave, in the same steps.
+
+use super::waves::{Partial, Waves};
+use crate::algorithm::{LearnError, Progress};
+use crate::metrics::exchange::{RankPlan, RankRouting, group_results, plan_owners, reduce_measurements};
+use crate::metrics::program::Metrics;
+use crate::metrics::ranker::{RankRequest, RankResults, create_mismatch_error};
+use crate::program::reduce_scatter::{ExchangeOffer, ReduceScatter};
+
+impl ReduceScatter for Waves<Metrics> {
+    type Routing = RankRouting;
+    type Request = Vec<RankRequest>;
+    type OwnerCache = ();
+    type Reduced = Vec<RankResults>;
+
+    fn plan(&self, state: &mut Self::State, offer: ExchangeOffer) -> Option<RankPlan> {
+        state.capacity = offer.shuffle;
+        let active = self.count_active(state);
+        plan_owners(state.wave[..active].iter_mut().map(|running| &mut running.state), offer)
+    }
+
+    fn split(&self, routing: &RankRouting, partial: Self::Partial) -> Vec<Option<Self::Partial>> {
+        let partitions = 0..routing.count_partitions();
+        let Partial::Wave(cases) = partial else { return partitions.map(|_| Some(Partial::Unfit)).collect() };
+        // The totals of the terms are left out, because the coordinator has them from the first step of each case.
+        let mut pieces: Vec<Vec<_>> = partitions.map(|_| cases.iter().map(|_| (None, Vec::new())).collect()).collect();
+        for (index, (own, _)) in cases.into_iter().enumerate() {
+            let split = own.map(|own| routing.split(index, own)).unwrap_or_default();
+            pieces.iter_mut().zip(split).for_each(|(piece, own)| piece[index].0 = own);
+        }
+        pieces.into_iter().map(|piece| Some(Partial::Wave(piece))).collect()
+    }
+
+    fn reduce(
+        &self,
+        request: Self::Request,
+        _: &[()],
+        total: Option<Self::Partial>,
+        (): &mut (),
+    ) -> Result<Self::Reduced, LearnError> {
+        let Some(Partial::Wave(cases)) = total else { return Err(create_mismatch_error()) };
+        reduce_measurements(request, cases.into_iter().map(|(own, _)| own))
+    }
+
+    fn gather(&self, state: &mut Self::State, results: Vec<Option<Self::Reduced>>) -> Result<Progress, LearnError> {
+        let results = group_results(results, self.count_active(state));
+        self.update_wave(state, results, |metrics, running, results| metrics.apply_ranks(&mut running.state, results))
+    }
+}

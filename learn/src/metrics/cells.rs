@@ -1,0 +1,115 @@
+//! Histograms of scores, from which exact ranks choose their key ranges.
+//!
+//! A cell that holds too many rows is split into buckets of equal width. Each bucket shrinks to the smallest and the largest
+//! key in it, so skewed scores need few passes, and rows that tie are recognized as a single key.
+
+use std::ops::AddAssign;
+
+use serde::{Deserialize, Serialize};
+
+use super::ranking::{KeyRange, find_range};
+use super::sums::Scored;
+use crate::statistics::Runs;
+use crate::statistics::compensated::Compensated;
+use crate::statistics::order::key;
+
+/// The most bits of a bucket number. Over all keys, they are the sign, the exponent and four bits of the fraction.
+const MAX_BUCKET_BITS: u32 = 16;
+/// The fewest bits of a bucket number. No scores then need more than nine histograms.
+const MIN_BUCKET_BITS: u32 = 6;
+/// An evenly filled cell is split into buckets of at most this fraction of the limit.
+const BUCKETS_PER_LIMIT: u64 = 8;
+
+/// The rows in a range of keys.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct ScoreCell {
+    pub keys: KeyRange,
+    rows: u64,
+    /// The weight of each class.
+    pub positive: Compensated,
+    pub negative: Compensated,
+}
+
+impl ScoreCell {
+    fn new(first: u64, last: u64, rows: u64) -> Self {
+        Self { keys: KeyRange { first, last }, rows, positive: Compensated::default(), negative: Compensated::default() }
+    }
+
+    /// Returns the cell of all keys. Its weights are not needed, because no cell lies below it.
+    pub fn cover_all(rows: u64) -> Self {
+        Self::new(0, u64::MAX, rows)
+    }
+
+    /// Returns an upper bound of the number of distinct keys.
+    pub fn max_keys(&self) -> u64 {
+        self.rows.min((self.keys.last - self.keys.first).saturating_add(1))
+    }
+
+    /// Returns the base-2 logarithm of the width of its buckets, or `None` if it has at most `limit` distinct keys.
+    pub fn choose_shift(&self, limit: u64) -> Option<u32> {
+        if self.max_keys() <= limit {
+            return None;
+        }
+        let width = self.keys.last - self.keys.first;
+        let buckets = if width == u64::MAX { u64::MAX } else { self.rows.div_ceil(limit).saturating_mul(BUCKETS_PER_LIMIT) };
+        let bits = (buckets.ilog2() + 1).clamp(MIN_BUCKET_BITS, MAX_BUCKET_BITS);
+        Some((u64::BITS - width.leading_zeros()).saturating_sub(bits))
+    }
+}
+
+impl AddAssign for ScoreCell {
+    fn add_assign(&mut self, right: Self) {
+        self.keys = KeyRange { first: self.keys.first.min(right.keys.first), last: self.keys.last.max(right.keys.last) };
+        self.rows += right.rows;
+        self.positive += right.positive;
+        self.negative += right.negative;
+    }
+}
+
+/// Returns the histogram of each of some ascending ranges: its buckets that have rows, by their numbers.
+pub(super) fn count_buckets(ranges: &[KeyRange], shifts: &[u32], scored: &Scored) -> Vec<Runs<u32, ScoreCell>> {
+    // Most buckets are empty. A table has the position of each bucket's cell plus one, or 0 while it has none.
+    let create_table = |(range, shift): (&KeyRange, &u32)| vec![0_u32; ((range.last - range.first) >> shift) as usize + 1];
+    let mut tables: Vec<Vec<u32>> = ranges.iter().zip(shifts).map(create_table).collect();
+    let mut histograms: Vec<Runs<u32, ScoreCell>> = vec![Vec::new(); ranges.len()];
+    for (score, target, weight) in scored.rows() {
+        let key = key(score);
+        let Some(index) = find_range(ranges, key) else { continue };
+        let bucket = ((key - ranges[index].first) >> shifts[index]) as usize;
+        let (position, histogram) = (&mut tables[index][bucket], &mut histograms[index]);
+        if *position == 0 {
+            histogram.push((bucket as u32, ScoreCell::new(key, key, 0)));
+            *position = histogram.len() as u32;
+        }
+        let cell = &mut histogram[*position as usize - 1].1;
+        cell.keys = KeyRange { first: cell.keys.first.min(key), last: cell.keys.last.max(key) };
+        cell.rows += 1;
+        let class = if target == scored.positive { &mut cell.positive } else { &mut cell.negative };
+        class.add(weight);
+    }
+    for histogram in &mut histograms {
+        histogram.sort_unstable_by_key(|(bucket, _)| *bucket);
+    }
+    histograms
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn splitting_ends_with_one_cell_per_distinct_score() {
+        let next = f64::from_bits(0.3_f64.to_bits() + 1);
+        let scores = [0.1, 0.3, 0.3, next, 0.9, -2.0];
+        let scored = Scored { scores: &scores, target: &[0.0, 1.0, 0.0, 1.0, 1.0, 0.0], positive: 1.0, weight: None };
+        let split = |cell: ScoreCell| match cell.choose_shift(1) {
+            Some(shift) => count_buckets(&[cell.keys], &[shift], &scored).remove(0).into_iter().map(|(_, cell)| cell).collect(),
+            None => vec![cell],
+        };
+        let cells: Vec<ScoreCell> = split(ScoreCell::cover_all(6)).into_iter().flat_map(split).collect();
+        let found: Vec<_> =
+            cells.iter().map(|cell| (cell.keys.first, cell.keys.last, cell.rows, cell.positive.value())).collect();
+        let expected = [(-2.0, 1, 0.0), (0.1, 1, 0.0), (0.3, 2, 1.0), (next, 1, 1.0), (0.9, 1, 1.0)];
+        assert_eq!(found, expected.map(|(score, rows, positive)| (key(score), key(score), rows, positive)));
+    }
+}

@@ -1,0 +1,117 @@
+//! Reduce-scatter for exact ranks. Workers own the key ranges of a step, and the coordinator receives one summary per range.
+//!
+//! One step can serve several measurements, such as the slices or replicates of an assessment. Routings, requests and results
+//! are therefore lists with one element per measurement.
+
+use serde::{Deserialize, Serialize};
+
+use super::program::{Metrics, Partial, State};
+use super::ranker::{PlannedTask, RankPieces, RankRequest, RankResults, create_mismatch_error, reduce_pieces};
+use crate::algorithm::{LearnError, Progress};
+use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, ReduceScatter};
+
+/// The encoded size of a distinct key with its counts.
+const BYTES_PER_KEY: u64 = 10;
+
+/// The partitions of the tasks of a step.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RankRouting {
+    partitions: usize,
+    /// The partition of each task, by measurement and task number.
+    tasks: Vec<Vec<u32>>,
+}
+
+pub(super) type RankPlan = ExchangePlan<RankRouting, Vec<RankRequest>>;
+
+/// Plans the next step of some measurements, or returns `None` if the coordinator merges it.
+pub(super) fn plan_owners<'a>(states: impl Iterator<Item = &'a mut State>, offer: ExchangeOffer) -> Option<RankPlan> {
+    let plan_tasks = |state: &mut State| {
+        let progress = state.ranks.as_mut()?;
+        progress.capacity = offer.shuffle;
+        Some(progress.plan_tasks())
+    };
+    let planned: Vec<Vec<PlannedTask>> = states.map(plan_tasks).collect::<Option<_>>()?;
+    let keys: u64 = planned.iter().flatten().map(|task| task.max_keys).sum();
+    // Only large rankings need histograms, and their size at the coordinator would grow with the number of workers.
+    let has_histogram = planned.iter().flatten().any(|task| task.start.is_none());
+    let partitions = offer.shuffle.count_partitions(keys).min(planned.iter().map(Vec::len).sum());
+    if offer.shuffle.workers == 0 || partitions == 0 || !(has_histogram || keys * BYTES_PER_KEY >= offer.min_bytes) {
+        return None;
+    }
+    // Each task goes to the partition with the fewest keys so far.
+    let (mut loads, mut requests) = (vec![0; partitions], vec![vec![RankRequest::new(); planned.len()]; partitions]);
+    let mut routing = RankRouting { partitions, tasks: vec![Vec::new(); planned.len()] };
+    for (measurement, tasks) in planned.into_iter().enumerate() {
+        for (number, task) in (0..).zip(tasks) {
+            let partition = (0..partitions).min_by_key(|partition| loads[*partition])?;
+            loads[partition] += task.max_keys.max(1);
+            requests[partition][measurement].push((number, task.start));
+            routing.tasks[measurement].push(partition as u32);
+        }
+    }
+    let tasks = requests.into_iter().map(|request| Some(OwnerTask { request, needs_partials: true })).collect();
+    Some(ExchangePlan { routing, tasks })
+}
+
+impl RankRouting {
+    pub fn count_partitions(&self) -> usize {
+        self.partitions
+    }
+
+    /// Splits the partial of one measurement into one piece per partition.
+    pub fn split(&self, measurement: usize, partial: Partial) -> Vec<Option<Partial>> {
+        let reject = || (0..self.partitions).map(|_| Some(Partial::Unfit)).collect();
+        let (Partial::Rank(pieces), Some(tasks)) = (partial, self.tasks.get(measurement)) else { return reject() };
+        let mut split: Vec<RankPieces> = (0..self.partitions).map(|_| Vec::new()).collect();
+        for (number, piece) in pieces {
+            let Some(partition) = tasks.get(number as usize) else { return reject() };
+            split[*partition as usize].push((number, piece));
+        }
+        split.into_iter().map(|pieces| (!pieces.is_empty()).then_some(Partial::Rank(pieces))).collect()
+    }
+}
+
+/// Reduces one partition. `totals` has the merged piece of each measurement.
+pub(super) fn reduce_measurements(
+    requests: Vec<RankRequest>,
+    mut totals: impl Iterator<Item = Option<Partial>>,
+) -> Result<Vec<RankResults>, LearnError> {
+    let reduce = |request: RankRequest| match totals.next().flatten() {
+        Some(Partial::Rank(pieces)) => reduce_pieces(request, pieces),
+        None => reduce_pieces(request, Vec::new()),
+        Some(_) => Err(create_mismatch_error()),
+    };
+    requests.into_iter().map(reduce).collect()
+}
+
+/// Regroups the results of all partitions by measurement.
+pub(super) fn group_results(partitions: Vec<Option<Vec<RankResults>>>, measurements: usize) -> Vec<RankResults> {
+    let mut grouped: Vec<RankResults> = (0..measurements).map(|_| Vec::new()).collect();
+    for partition in partitions.into_iter().flatten() {
+        grouped.iter_mut().zip(partition).for_each(|(all, own)| all.extend(own));
+    }
+    grouped
+}
+
+impl ReduceScatter for Metrics {
+    type Routing = RankRouting;
+    type Request = Vec<RankRequest>;
+    type OwnerCache = ();
+    type Reduced = Vec<RankResults>;
+
+    fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<RankPlan> {
+        plan_owners(std::iter::once(state), offer)
+    }
+
+    fn split(&self, routing: &RankRouting, partial: Partial) -> Vec<Option<Partial>> {
+        routing.split(0, partial)
+    }
+
+    fn reduce(&self, request: Self::Request, _: &[()], total: Option<Partial>, (): &mut ()) -> Result<Self::Reduced, LearnError> {
+        reduce_measurements(request, std::iter::once(total))
+    }
+
+    fn gather(&self, state: &mut State, results: Vec<Option<Self::Reduced>>) -> Result<Progress, LearnError> {
+        self.apply_ranks(state, group_results(results, 1).remove(0))
+    }
+}

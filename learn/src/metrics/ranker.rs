@@ -1,0 +1,244 @@
+//! The steps of exact ranks: a range-partitioned sort of the scores that returns one summary per range.
+//!
+//! A *ranking* is the rows of one segment, ordered by one score. Histograms first cut each ranking into *spans* with a bounded
+//! number of distinct keys, and give the weight of each class above every span. The spans can then be scanned in any order, and
+//! by any process. Their boundaries depend only on the data, so the cluster never changes a bit of the result.
+
+use std::ops::AddAssign;
+
+use serde::{Deserialize, Serialize};
+
+use super::cells::{ScoreCell, count_buckets};
+use super::ranking::{Entries, KeyRange, Scan};
+use super::sums::Scored;
+use crate::algorithm::{LearnError, Merge};
+use crate::program::reduce_scatter::ShuffleCapacity;
+use crate::statistics::compensated::Compensated;
+use crate::statistics::{Runs, merge_runs};
+
+/// The work of a step on one key range. The tasks of a step are ordered by ranking and key, and are numbered in that order.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct RankTask {
+    pub ranking: usize,
+    keys: KeyRange,
+    /// Whether every weight of the ranking is 1.
+    is_unweighted: bool,
+    /// The base-2 logarithm of the bucket width of a histogram, or `None` to collect the distinct keys.
+    shift: Option<u32>,
+}
+
+/// The contribution of some shards to one task.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum RankPiece {
+    Histogram(Runs<u32, ScoreCell>),
+    Entries(Entries),
+    /// Pieces of different kinds were merged.
+    Mismatch,
+}
+
+impl AddAssign for RankPiece {
+    fn add_assign(&mut self, right: Self) {
+        match (self, right) {
+            (RankPiece::Histogram(left), RankPiece::Histogram(right)) => merge_runs(left, right),
+            (RankPiece::Entries(left), RankPiece::Entries(right)) if left.is_like(&right) => left.merge(right),
+            (left, _) => *left = RankPiece::Mismatch,
+        }
+    }
+}
+
+/// The outcome of one task. Its size does not depend on the number of rows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum RankResult {
+    Cells(Vec<ScoreCell>),
+    Scan(Box<Scan>),
+}
+
+/// The pieces of the tasks that have rows, by task number.
+pub(super) type RankPieces = Runs<u32, RankPiece>;
+/// Tasks to reduce, by task number. A task that collects a span has the scan at the top of that span.
+pub(super) type RankRequest = Vec<(u32, Option<Scan>)>;
+/// Outcomes by task number.
+pub(super) type RankResults = Vec<(u32, RankResult)>;
+
+/// Computes the pieces of one shard. `scored` returns the shard's rows of a ranking.
+pub(super) fn compute_pieces<'a>(tasks: &[RankTask], scored: impl Fn(usize) -> Option<Scored<'a>>) -> RankPieces {
+    let (mut pieces, mut next) = (Vec::new(), 0);
+    for tasks in tasks.chunk_by(|a, b| a.ranking == b.ranking) {
+        let numbers = next..next + tasks.len() as u32;
+        next = numbers.end;
+        let Some(scored) = scored(tasks[0].ranking).filter(|scored| !scored.scores.is_empty()) else { continue };
+        let ranges: Vec<KeyRange> = tasks.iter().map(|task| task.keys).collect();
+        match tasks.iter().map(|task| task.shift).collect::<Option<Vec<u32>>>() {
+            Some(shifts) => {
+                let found = numbers.zip(count_buckets(&ranges, &shifts, &scored)).filter(|(_, cells)| !cells.is_empty());
+                pieces.extend(found.map(|(number, cells)| (number, RankPiece::Histogram(cells))));
+            }
+            None => {
+                let found = numbers.zip(Entries::collect(&ranges, tasks[0].is_unweighted, &scored));
+                let found = found.filter(|(_, entries)| !entries.is_empty());
+                pieces.extend(found.map(|(number, entries)| (number, RankPiece::Entries(entries))));
+            }
+        }
+    }
+    pieces
+}
+
+/// Reduces the merged pieces of some tasks, on their owner or on the coordinator.
+pub(super) fn reduce_pieces(request: RankRequest, pieces: RankPieces) -> Result<RankResults, LearnError> {
+    if !request.iter().map(|(number, _)| number).eq(pieces.iter().map(|(number, _)| number)) {
+        return Err(create_mismatch_error());
+    }
+    let reduce = |((number, start), (_, piece)): ((u32, Option<Scan>), (u32, RankPiece))| match (start, piece) {
+        (None, RankPiece::Histogram(cells)) => Ok((number, RankResult::Cells(cells.into_iter().map(|(_, cell)| cell).collect()))),
+        (Some(mut scan), RankPiece::Entries(entries)) => {
+            scan.take(&entries);
+            Ok((number, RankResult::Scan(Box::new(scan))))
+        }
+        _ => Err(create_mismatch_error()),
+    };
+    request.into_iter().zip(pieces).map(reduce).collect()
+}
+
+pub(super) fn create_mismatch_error() -> LearnError {
+    LearnError::Data("the scores of a step do not match those that earlier steps counted".into())
+}
+
+/// A ranking that is not yet cut into spans.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RankingCells {
+    pub ranking: usize,
+    pub is_unweighted: bool,
+    /// The scan before the first row.
+    pub start: Scan,
+    /// In ascending order.
+    pub cells: Vec<ScoreCell>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct RankSpan {
+    task: RankTask,
+    max_keys: u64,
+    /// The scan at the top of the span, and at its bottom once the span is done.
+    scan: Scan,
+    is_done: bool,
+}
+
+/// A task of the next step, with what the coordinator knows about it.
+pub(super) struct PlannedTask {
+    pub task: RankTask,
+    /// An upper bound of the keys that it collects, or 0 for a histogram.
+    pub max_keys: u64,
+    pub start: Option<Scan>,
+}
+
+/// The coordinator's state while some rankings are sorted.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RankProgress {
+    /// The most distinct keys of a span, and of a step that the coordinator merges.
+    limit: u64,
+    /// Empty once the spans are known.
+    rankings: Vec<RankingCells>,
+    /// Ordered by ranking and key.
+    spans: Vec<RankSpan>,
+    /// The workers of the next step.
+    #[serde(skip)]
+    pub capacity: ShuffleCapacity,
+}
+
+impl RankProgress {
+    pub fn new(rankings: Vec<RankingCells>, limit: u64) -> Self {
+        let mut progress = Self { limit, rankings, spans: Vec::new(), capacity: ShuffleCapacity::default() };
+        progress.cut_spans();
+        progress
+    }
+
+    /// Joins neighbouring cells into spans, unless a cell must be split first.
+    fn cut_spans(&mut self) {
+        if self.rankings.iter().flat_map(|ranking| &ranking.cells).any(|cell| cell.max_keys() > self.limit) {
+            return;
+        }
+        for RankingCells { ranking, is_unweighted, start, cells } in std::mem::take(&mut self.rankings) {
+            let (mut spans, mut positive, mut negative) =
+                (Vec::<RankSpan>::new(), Compensated::default(), Compensated::default());
+            for cell in cells.iter().rev() {
+                match spans.last_mut() {
+                    Some(span) if span.max_keys + cell.max_keys() <= self.limit => {
+                        span.task.keys.first = cell.keys.first;
+                        span.max_keys += cell.max_keys();
+                    }
+                    _ => spans.push(RankSpan {
+                        task: RankTask { ranking, keys: cell.keys, is_unweighted, shift: None },
+                        max_keys: cell.max_keys(),
+                        scan: start.skip(positive, negative, is_unweighted),
+                        is_done: false,
+                    }),
+                }
+                positive += cell.positive;
+                negative += cell.negative;
+            }
+            self.spans.extend(spans.into_iter().rev());
+        }
+    }
+
+    /// Returns the positions of the spans of the next step: as many as fit, and at least one.
+    fn select_spans(&self) -> Vec<usize> {
+        let pending = || self.spans.iter().enumerate().filter(|(_, span)| !span.is_done);
+        let room = self.capacity.rows_per_step(self.limit).max(1);
+        // If the table is sorted by score, neighbouring spans lie on the same worker. Evenly spaced spans lie on all of them.
+        let steps = pending().map(|(_, span)| span.max_keys).sum::<u64>().div_ceil(room);
+        let stride = if self.capacity.workers > 1 { steps.max(1) as usize } else { 1 };
+        let mut keys = 0;
+        let fits = |(_, span): &(usize, &RankSpan)| {
+            let is_first = keys == 0;
+            keys += span.max_keys;
+            is_first || keys <= room
+        };
+        pending().step_by(stride).take_while(fits).map(|(position, _)| position).collect()
+    }
+
+    /// Returns the tasks of the next step.
+    pub fn plan_tasks(&self) -> Vec<PlannedTask> {
+        let mut tasks = Vec::new();
+        for RankingCells { ranking, is_unweighted, cells, .. } in &self.rankings {
+            for cell in cells {
+                let shift = cell.choose_shift(self.limit);
+                let task = RankTask { ranking: *ranking, keys: cell.keys, is_unweighted: *is_unweighted, shift };
+                tasks.extend(shift.map(|_| PlannedTask { task, max_keys: 0, start: None }));
+            }
+        }
+        let spans = self.select_spans().into_iter().map(|position| &self.spans[position]);
+        tasks.extend(spans.map(|span| PlannedTask { task: span.task, max_keys: span.max_keys, start: Some(span.scan) }));
+        tasks
+    }
+
+    /// Applies the outcomes of all tasks of a step, which may come in any order.
+    pub fn apply(&mut self, mut results: RankResults) -> Result<(), LearnError> {
+        results.sort_by_key(|(number, _)| *number);
+        let mut results = results.into_iter().map(|(_, result)| result);
+        for position in self.select_spans() {
+            let Some(RankResult::Scan(scan)) = results.next() else { return Err(create_mismatch_error()) };
+            (self.spans[position].scan, self.spans[position].is_done) = (*scan, true);
+        }
+        for ranking in &mut self.rankings {
+            for cell in std::mem::take(&mut ranking.cells) {
+                if cell.max_keys() <= self.limit {
+                    ranking.cells.push(cell);
+                    continue;
+                }
+                let Some(RankResult::Cells(buckets)) = results.next() else { return Err(create_mismatch_error()) };
+                ranking.cells.extend(buckets);
+            }
+        }
+        self.cut_spans();
+        Ok(())
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.rankings.is_empty() && self.spans.iter().all(|span| span.is_done)
+    }
+
+    /// Appends the finished spans to the scans of their rankings, from the highest scores down.
+    pub fn append_to(&self, scans: &mut [Scan]) {
+        self.spans.iter().rev().for_each(|span| scans[span.task.ranking].append(&span.scan));
+    }
+}
