@@ -107,7 +107,7 @@ async fn open_some(stores: &Stores, table: &Table, sieve: Option<&Sieve<'_>>) ->
     let listed = find(stores, table, &at).await?;
     if listed.format == Format::Delta {
         // Skipped files cannot change a Delta table's schema, so the caller need not know of them.
-        return Ok((lake::open(stores, &listed.root, table, sieve, &at).await?, 0));
+        return Ok((lake::open(stores, &listed.root, &listed.objects, table, sieve, &at).await?, 0));
     }
     let paths: Vec<&str> = listed.files.iter().map(|(_, path)| path.as_str()).collect();
     let (in_paths, mut warnings) = partitions::columns(&paths, table, &at)?;

@@ -18,10 +18,12 @@ use crate::stores::Stores;
 use crate::text::Packing;
 use crate::types::ColumnSpec;
 
-/// Opens the latest version of the table in a folder, without the files that the query's predicates exclude.
+/// Opens the latest version of the table in a folder, without the files that the query's predicates exclude. The log has no
+/// ETags, so the files are pinned from `listed`, the listing of the folder.
 pub(super) async fn open(
     stores: &Stores,
     folder: &str,
+    listed: &ListedObjects,
     table: &Table,
     sieve: Option<&Sieve<'_>>,
     at: &str,
@@ -44,7 +46,7 @@ pub(super) async fn open(
         Ok((location.clone(), below.trim_start_matches('/').to_owned()))
     };
     let places = log.files.iter().map(place).collect::<Result<_, DataError>>()?;
-    let mut files = pin(stores, places, &ListedObjects::new()).await?;
+    let mut files = pin(stores, places, listed).await?;
     let (source, footers) = read_footers(stores, &log, &mut files).await?;
     let (units, partitions) = (footers.units.clone(), partition_values(&log.partitions, &log.files));
     let mut columns: Vec<ColumnSpec> = log.columns.into_iter().map(|column| column.spec).collect();

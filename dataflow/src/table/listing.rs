@@ -23,16 +23,19 @@ pub(super) async fn pin(
     files: Vec<(String, String)>,
     listed: &ListedObjects,
 ) -> Result<Vec<PinnedFile>, DataError> {
-    let from_listing: Option<Vec<PinnedFile>> =
+    let from_listing: Vec<Option<PinnedFile>> =
         files.iter().map(|(location, path)| pin_from_listing(location, path, listed.get(location)?)).collect();
-    if let Some(pinned) = from_listing.filter(|pinned| pinned.len() > 2) {
-        let last = files.len() - 1;
-        let probed = pin_by_request(stores, vec![files[0].clone(), files[last].clone()]).await?;
-        if probed[0] == pinned[0] && probed[1] == pinned[last] {
-            return Ok(pinned);
-        }
+    let known: Vec<&PinnedFile> = from_listing.iter().flatten().collect();
+    let [first, _, .., last] = known[..] else { return pin_by_request(stores, files).await };
+    let probes = vec![(first.location.clone(), first.path.clone()), (last.location.clone(), last.path.clone())];
+    let probed = pin_by_request(stores, probes).await?;
+    if probed[0] != *first || probed[1] != *last {
+        return pin_by_request(stores, files).await;
     }
-    pin_by_request(stores, files).await
+    // A Delta log can name files outside the folder, and files that were written after the listing.
+    let unlisted = files.into_iter().zip(&from_listing).filter(|(_, pinned)| pinned.is_none()).map(|(file, _)| file).collect();
+    let mut requested = pin_by_request(stores, unlisted).await?.into_iter();
+    Ok(from_listing.into_iter().filter_map(|pinned| pinned.or_else(|| requested.next())).collect())
 }
 
 async fn pin_by_request(stores: &Stores, files: Vec<(String, String)>) -> Result<Vec<PinnedFile>, DataError> {
