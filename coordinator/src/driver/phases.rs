@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use sheaf_cluster::stage::StagePlan;
 use sheaf_dataflow::dataset::{Counted, Dataset};
 use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_dataflow::plan::{MATERIALISED_SPLIT_WARNING, Needs, Planned, plan, plan_again};
+use sheaf_dataflow::plan::{MATERIALISED_SPLIT_WARNING, Needs, Planned};
 use sheaf_dataflow::query::QueryProgress;
 use sheaf_job::Job;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
@@ -20,13 +20,10 @@ use crate::board::{Outcome, Owner};
 use crate::event_loop::Ended;
 use crate::host::Product;
 
-/// Plans the job against the data as it is now and refuses what changed since it was accepted.
+/// Returns the job's plan. If its tables had to be listed again, they must be what they were when it was accepted.
 pub async fn pin(driver: &mut Driver, job: &Job) -> Result<Planned, Fault> {
     let known: Option<String> = driver.enter("plan", "").await?;
-    let planned = match driver.context.plans.take(job, driver.now_ns) {
-        Some(accepted) => Box::pin(plan_again(job, &driver.context.stores, accepted)).await?,
-        None => plan(job, &driver.context.stores, driver.now_ns).await?,
-    };
+    let planned = Box::pin(driver.context.plans.take_or_plan(job, &driver.context.stores, driver.now_ns)).await?;
     let fingerprint = planned.dataset.fingerprint();
     if fingerprint != driver.data {
         let message = "input changed: the tables are not what they were when the job was accepted; submit it again";

@@ -60,7 +60,7 @@ pub async fn plan_with(
         plan.phases.insert(at, "evaluate".to_owned());
     }
     plan.phases.extend(existing.monitors.then(|| "monitor".to_owned()));
-    Ok(Plan { existing: Some(existing), ..plan })
+    Ok(Plan { existing: Some(existing), planned: Some(planned), ..plan })
 }
 
 async fn resolve(sources: &Sources<'_>, job: &Job, reference: &str) -> Result<Existing, Fault> {

@@ -67,7 +67,8 @@ pub async fn plan_with(
         Some(section) => Some(sections::plan_scored(sources.stores, job, section, &planned, &columns, now_ns).await?),
         None => None,
     };
-    Ok(Plan { earlier: Some(ModelId::of(reference, &record)), ..describe(job, &planned, columns, scored) })
+    let plan = describe(job, &planned, columns, scored);
+    Ok(Plan { earlier: Some(ModelId::of(reference, &record)), planned: Some(planned), ..plan })
 }
 
 /// What is trained must be what was trained.
