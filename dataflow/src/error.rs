@@ -104,6 +104,11 @@ impl DataError {
         Self::Internal { what: what.into(), message: message.to_string() }
     }
 
+    /// Returns a retryable error for an object that the coordinator did not deliver.
+    pub fn unavailable(action: &'static str, location: &str, message: &str) -> Self {
+        Self::store(action, location, object_store::Error::Generic { store: "coordinator", source: message.into() })
+    }
+
     /// Sorts an error of a store by what can be done about it.
     pub fn store(action: &'static str, location: &str, source: object_store::Error) -> Self {
         use object_store::Error as E;

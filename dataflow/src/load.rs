@@ -15,6 +15,7 @@ use tokio::sync::{OnceCell, mpsc};
 use crate::dataset::{Dataset, Source, Unit};
 use crate::error::DataError;
 use crate::parquet_file::{ParquetFile, RowGroup};
+use crate::reader::pages::StageDataset;
 use crate::rowwise::{self, BATCH_ROWS, Rowwise};
 use crate::sql::{self, TableShape};
 use crate::stores::{Stores, is_remote};
@@ -213,7 +214,9 @@ async fn compile_query(dataset: &Dataset, stores: &Stores, names: &[String]) -> 
 /// Opens load units; footers are read once per file.
 #[derive(Debug)]
 pub(crate) struct Loader {
+    /// Its files may be in pages, so they are taken from `files`.
     pub(crate) dataset: Arc<Dataset>,
+    files: StageDataset,
     stores: Stores,
     /// One cell per file, so that different files can be opened concurrently.
     open: Mutex<BTreeMap<u32, Arc<OnceCell<ParquetFile>>>>,
@@ -222,8 +225,9 @@ pub(crate) struct Loader {
 }
 
 impl Loader {
-    pub(crate) fn new(dataset: Arc<Dataset>, stores: Stores) -> Self {
-        Self { dataset, stores, open: Mutex::default(), counter: OnceCell::new() }
+    pub(crate) fn new(dataset: impl Into<StageDataset>, stores: Stores) -> Self {
+        let files: StageDataset = dataset.into();
+        Self { dataset: Arc::clone(files.outline()), files, stores, open: Mutex::default(), counter: OnceCell::new() }
     }
 
     /// Fetches the bytes of some rows of a unit. `wanted` numbers only the rows that the filter keeps.
@@ -239,7 +243,7 @@ impl Loader {
         Ok(DecodeJob {
             program: Arc::clone(program),
             group,
-            origin: FileOrigin::of(&self.dataset, unit.file),
+            origin: self.load_origin(unit.file).await?,
             first_row: unit.first_row + rows.start,
             skip,
             take: Some(wanted.end - wanted.start),
@@ -250,7 +254,7 @@ impl Loader {
     pub(crate) async fn load_all(&self, program: &Arc<Program>, unit: Unit) -> Result<Batches, DataError> {
         let file = self.file(unit.file).await?;
         let group = file.fetch(unit.group as usize, 0..unit.source_rows, program.source()).await?;
-        let origin = FileOrigin::of(&self.dataset, unit.file);
+        let origin = self.load_origin(unit.file).await?;
         Ok(Batches::spawn(DecodeJob {
             program: Arc::clone(program),
             group,
@@ -281,17 +285,23 @@ impl Loader {
         Ok(self.file(unit.file).await?.sizes(unit.group as usize, program.source()))
     }
 
-    /// Returns an upper limit of the bytes that a fetch of a unit holds, without any I/O. Returns `None` for a local file.
+    /// Returns an upper limit of the bytes that a fetch of a unit holds, without any I/O. Returns `None` for a local file,
+    /// and for a file whose page has not been fetched.
     pub(crate) fn estimate_remote_bytes(&self, program: &Program, unit: &Unit) -> Option<u64> {
-        let pinned = self.dataset.files.get(unit.file as usize).filter(|file| is_remote(&file.location))?;
+        let pinned = self.files.find_loaded_file(unit.file).filter(|file| is_remote(&file.location))?;
         let cell = self.file_cell(unit.file);
         Some(cell.get().map_or(pinned.size, |file| file.estimate_fetch_bytes(unit.group as usize, program.source())))
     }
 
     async fn file(&self, index: u32) -> Result<ParquetFile, DataError> {
-        let cell = self.file_cell(index);
-        let file = cell.get_or_try_init(|| ParquetFile::open(&self.stores, &self.dataset.files[index as usize])).await?;
+        let (cell, pinned) = (self.file_cell(index), self.files.load_file(index).await?);
+        let file = cell.get_or_try_init(|| ParquetFile::open(&self.stores, pinned)).await?;
         Ok(file.clone())
+    }
+
+    async fn load_origin(&self, index: u32) -> Result<FileOrigin, DataError> {
+        let pinned = self.files.load_file(index).await?;
+        Ok(FileOrigin { table: self.dataset.table.clone(), path: pinned.path.clone(), location: pinned.location.clone() })
     }
 
     fn file_cell(&self, index: u32) -> Arc<OnceCell<ParquetFile>> {

@@ -1,6 +1,7 @@
 //! The shard reader: canonical shards of a dataset, in order, on any worker. Each load unit is fetched and
 //! decoded once per call; the last shard of a range also takes the head of the unit after it.
 
+pub mod pages;
 mod prefetch;
 
 use std::collections::VecDeque;
@@ -14,13 +15,14 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{StreamExt, TryStreamExt};
 
-use crate::dataset::{Dataset, Source, Unit};
+use crate::dataset::{Source, Unit};
 use crate::error::DataError;
 use crate::load::{AHEAD, Batches, Loader, Piece, Program};
 use crate::prepared::PreparedShard;
 use crate::rowwise::{self, BATCH_ROWS};
 use crate::stores::Stores;
 use crate::view::View;
+use pages::StageDataset;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 
 /// Bytes of pages that a decoder has open at a time, over all columns.
@@ -35,28 +37,28 @@ pub struct Reader {
 
 impl Reader {
     /// Opens a dataset for some of its prepared columns, all if absent, and row ids. No row is read yet.
-    pub async fn open(dataset: Arc<Dataset>, stores: Stores, columns: Option<Vec<String>>) -> Result<Self, DataError> {
-        Self::open_with(dataset, stores, columns, true).await
+    pub async fn open(dataset: impl Into<StageDataset>, stores: Stores, columns: Option<Vec<String>>) -> Result<Self, DataError> {
+        Self::open_with(dataset.into(), stores, columns, true).await
     }
 
     /// Opens a dataset for what a view reads: without row ids where it asks for none.
-    pub async fn open_view(dataset: Arc<Dataset>, stores: Stores, view: &View) -> Result<Self, DataError> {
-        Self::open_with(dataset, stores, Some(view.inputs()), view.reads_row_ids()).await
+    pub async fn open_view(dataset: impl Into<StageDataset>, stores: Stores, view: &View) -> Result<Self, DataError> {
+        Self::open_with(dataset.into(), stores, Some(view.inputs()), view.reads_row_ids()).await
     }
 
     #[inline(never)]
     fn open_with(
-        dataset: Arc<Dataset>,
+        dataset: StageDataset,
         stores: Stores,
         columns: Option<Vec<String>>,
         ids: bool,
     ) -> BoxFuture<'static, Result<Self, DataError>> {
         Box::pin(async move {
             dataset.validate()?;
-            if matches!(dataset.source, Source::Csv(_) | Source::Rows(_) | Source::Query(_)) {
+            if matches!(dataset.outline().source, Source::Csv(_) | Source::Rows(_) | Source::Query(_)) {
                 return Err(DataError::internal("reader", "delimited text and queries are materialised before they are read"));
             }
-            let program = Program::compile(&dataset, &stores, columns.as_deref(), ids).await?;
+            let program = Program::compile(dataset.outline(), &stores, columns.as_deref(), ids).await?;
             let loader = Loader::new(dataset, stores);
             Ok(Self { loader: Arc::new(loader), program: Arc::new(program) })
         })

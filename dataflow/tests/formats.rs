@@ -13,6 +13,7 @@ use arrow::util::pretty::pretty_format_batches;
 use arrow_avro::writer::AvroWriter;
 use futures::TryStreamExt;
 use serde_json::{Value, json};
+use sheaf_dataflow::delta::PartitionBuffer;
 use sheaf_dataflow::delta::write::{self, Added, Addition};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::inspect::inspect;
@@ -428,10 +429,16 @@ async fn rows_are_added_to_the_partitions_of_a_delta_table() {
     for (run, mode, count) in
         [("a", Mode::Append, 30), ("a", Mode::Append, 30), ("b", Mode::Append, 60), ("c", Mode::Overwrite, 30)]
     {
-        let path = format!("run-{run}/part.parquet");
-        write_parquet(&folder.path(&format!("lake/{path}")), &rows, 7);
+        let (mut buffer, mut files) = (PartitionBuffer::new(&layout).unwrap(), Vec::new());
+        buffer.push(&rows.slice(0, 7)).unwrap();
+        buffer.push(&rows.slice(7, 23)).unwrap();
+        while let Some(file) = buffer.pop_file().unwrap() {
+            let path = format!("run-{run}/part-{}.parquet", files.len());
+            folder.stores.put_atomic(&format!("{lake}/{path}"), file.bytes).await.unwrap();
+            files.push(Added { path, rows: file.rows, description: file.description });
+        }
         let addition = Addition { run: run.into(), writer: "test".into(), mode };
-        write::add(&folder.stores, &lake, addition, layout.clone(), vec![Added { path, rows: 30 }]).await.unwrap();
+        write::add(&folder.stores, &lake, addition, layout.clone(), files).await.unwrap();
         assert_eq!(inspect(&folder.stores, &Table::at("t", &lake)).await.unwrap().rows, count, "{run}");
     }
     write_parquet(&folder.path("plain.parquet"), &rows, 7);

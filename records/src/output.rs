@@ -7,8 +7,8 @@ mod objects;
 
 use arrow::datatypes::SchemaRef;
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::delta::DeltaLayout;
 use sheaf_dataflow::delta::write::is_table;
+use sheaf_dataflow::delta::{DeltaLayout, FileDescription};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::{Stores, is_remote};
 use sheaf_job::{Format, JobError, Mode};
@@ -35,6 +35,18 @@ pub struct Marker {
     pub rows: u64,
     /// Files, in order.
     pub files: Vec<String>,
+}
+
+/// A file that was written into the staging folder of an [`Output`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StagedFile {
+    /// Its name in the folder.
+    pub name: String,
+    /// The number of rows.
+    pub rows: u64,
+    /// Its entry in the log, if it goes into a Delta table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delta: Option<FileDescription>,
 }
 
 /// Where results go, and whose they are.
@@ -142,10 +154,10 @@ impl Output {
         }
     }
 
-    /// Makes the files appear, each with its rows; gives the place.
-    pub async fn commit(self, files: Vec<(String, u64)>) -> Result<String, Fault> {
-        let rows = files.iter().map(|(_, rows)| rows).sum();
-        let names = || files.iter().map(|(name, _)| name.clone()).collect();
+    /// Commits the files and returns their location.
+    pub async fn commit(self, files: Vec<StagedFile>) -> Result<String, Fault> {
+        let rows = files.iter().map(|file| file.rows).sum();
+        let names = || files.iter().map(|file| file.name.clone()).collect();
         match self {
             Self::Folder(folder) => folder.commit(rows, names()).map(|path| path.to_string_lossy().into_owned()),
             Self::Objects(objects) => objects.commit(rows, names()).await,

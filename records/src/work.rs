@@ -1,5 +1,7 @@
 //! What a stage does, as a document that workers fetch by its hash, and how its partials merge.
 
+mod paging;
+
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::rows::Rows;
@@ -8,6 +10,7 @@ use sheaf_learn::algorithm::Merge as _;
 use sheaf_learn::drift::Tally;
 use sheaf_learn::program::{ProgramSpec, decode, encode};
 
+pub use self::paging::WorkWriter;
 use crate::fault::Fault;
 
 /// A stage's work. A leaf of its tree is a shard for steps and a task for the others.
@@ -44,7 +47,7 @@ pub enum Work {
         /// First shard of each chunk and, last, the number of shards.
         chunks: Vec<u32>,
     },
-    /// Writes what becomes of shards into Parquet; a task per chunk of shards, its output the rows written.
+    /// Writes what becomes of shards into Parquet; a task per chunk of shards, its output the files written.
     Write {
         /// Where the rows are.
         dataset: Dataset,
@@ -55,6 +58,13 @@ pub enum Work {
         /// Folder for the files, one per chunk; absent: rows are only watched.
         to: Option<String>,
     },
+    /// One of the others as workers receive it if the table has many files.
+    Paged {
+        /// The work. Its dataset has neither files nor units, and its `origin` is the fingerprint of the complete dataset.
+        work: Box<Work>,
+        /// The hash of the [`sheaf_dataflow::reader::pages::PageIndex`].
+        index: String,
+    },
 }
 
 impl Work {
@@ -64,6 +74,7 @@ impl Work {
             Work::Count { dataset } => dataset.place_of_unit(leaf).unwrap_or_default(),
             Work::Materialise { dataset, .. } => format!("all rows of table {}", dataset.table),
             Work::Steps { dataset, .. } => dataset.place(leaf),
+            Work::Paged { .. } => String::new(),
             Work::Write { dataset, chunks, .. } | Work::Times { dataset, chunks, .. } => {
                 let chunk = chunks.get(leaf as usize).zip(chunks.get(leaf as usize + 1));
                 chunk.map_or_else(String::new, |(first, end)| format!("shards {first}..{end}, from {}", dataset.place(*first)))

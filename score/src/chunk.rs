@@ -1,5 +1,7 @@
-//! Writing what becomes of a run of shards into one Parquet file: the one function behind predictions and written
+//! Writing what becomes of a run of shards into Parquet files: the one function behind predictions and written
 //! stages, on workers and without any cluster. The bytes depend on the rows alone.
+
+mod partitioned;
 
 use std::fs::File;
 use std::ops::Range;
@@ -9,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arrow::array::RecordBatch;
 use futures::StreamExt as _;
 use parquet::arrow::ArrowWriter;
-use sheaf_dataflow::delta::NanColumns;
+use sheaf_dataflow::delta::{DeltaLayout, FileDescription, NanColumns, PartitionBuffer};
 use sheaf_dataflow::encoding;
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_dataflow::reader::Reader;
@@ -19,6 +21,7 @@ use sheaf_dataflow::stores::{Stores, is_remote};
 use sheaf_learn::drift::Tally;
 use sheaf_records::documents::join;
 use sheaf_records::fault::Fault;
+use sheaf_records::output::StagedFile;
 use sheaf_records::retry;
 
 /// Attempts of this process so far.
@@ -29,11 +32,6 @@ const ROW_GROUP_ROWS: usize = 1 << 20;
 
 /// Bytes of a row group, as they stand before they are written, from which on it is closed early.
 pub const ROW_GROUP_BYTES: usize = 64 << 20;
-
-/// Name of the file of a chunk.
-pub fn file_name(chunk: u32) -> String {
-    format!("part-{chunk:05}.parquet")
-}
 
 /// Where chunks are written.
 #[derive(Debug)]
@@ -73,61 +71,84 @@ pub async fn watch_chunk(reader: &Reader, rows: &CompiledRows, shards: Range<u32
     make(reader, rows, shards, |_| Ok(())).await
 }
 
-/// Writes `shards` into `place` as the file of `chunk`. The file appears whole.
+/// Writes `shards` into `place` as the files of `chunk`, each of which appears atomically. That is one file, except in a Delta
+/// table, which gets separate files for its partitions and no empty ones.
 pub async fn write_chunk(
     reader: &Reader,
     rows: &CompiledRows,
     shards: Range<u32>,
     place: &Place,
     chunk: u32,
-) -> Result<Made, Fault> {
-    let folder = match place {
-        Place::Folder(folder) => folder,
-        Place::Store { scratch, .. } => scratch.path(),
-    };
-    let target = folder.join(file_name(chunk));
-    // No two attempts share a file, not even in one process.
-    let attempt = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
-    let temporary = target.with_extension(format!("{}-{attempt}.tmp", std::process::id()));
-    let written = write(reader, rows, shards, &temporary).await;
-    let written = match written {
-        Ok(written) => written,
-        Err(fault) => {
-            // The file may not exist yet; either way nothing refers to it.
-            let _ = std::fs::remove_file(&temporary);
-            return Err(fault);
-        }
-    };
+) -> Result<(Vec<StagedFile>, Made), Fault> {
+    let layout = if let CompiledRows::Delta { layout, .. } = rows { Some(layout.as_ref()) } else { None };
+    if let Some(buffer) = layout.and_then(PartitionBuffer::new) {
+        return partitioned::write(reader, rows, shards, place, chunk, buffer).await;
+    }
+    let name = format!("part-{chunk:05}.parquet");
+    let temporary = TemporaryFile::new(place, &name);
+    let (delta, made) = write(reader, rows, shards, &temporary.0, layout).await?;
+    if delta.is_some() && made.0 == 0 {
+        return Ok((Vec::new(), made));
+    }
     match place {
-        Place::Folder(_) => std::fs::rename(&temporary, &target).map_err(|e| disk(&target, e))?,
+        Place::Folder(folder) => temporary.rename(&folder.join(&name))?,
         Place::Store { stores, location, .. } => {
-            let object = join(location, &file_name(chunk));
-            let sent = retry::store(|| stores.put_file(&object, &temporary)).await;
-            // The folder goes with the process at the latest.
-            let _ = std::fs::remove_file(&temporary);
-            sent?;
+            let object = join(location, &name);
+            retry::store(|| stores.put_file(&object, &temporary.0)).await?;
         }
     }
-    Ok(written)
+    Ok((vec![StagedFile { name, rows: made.0, delta }], made))
 }
 
-async fn write(reader: &Reader, rows: &CompiledRows, shards: Range<u32>, path: &Path) -> Result<Made, Fault> {
+/// A local file that is being written. It is removed when dropped, unless it was renamed.
+struct TemporaryFile(PathBuf);
+
+impl TemporaryFile {
+    fn new(place: &Place, name: &str) -> Self {
+        let folder = match place {
+            Place::Folder(folder) => folder,
+            Place::Store { scratch, .. } => scratch.path(),
+        };
+        // No two attempts share a file, not even in one process.
+        let attempt = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
+        Self(folder.join(name).with_extension(format!("{}-{attempt}.tmp", std::process::id())))
+    }
+
+    fn rename(&self, target: &Path) -> Result<(), Fault> {
+        std::fs::rename(&self.0, target).map_err(|e| disk(target, e))
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        // The file may not exist; either way nothing refers to it.
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Writes one file. With a `layout`, it also returns the file's entry for the Delta log.
+async fn write(
+    reader: &Reader,
+    rows: &CompiledRows,
+    shards: Range<u32>,
+    path: &Path,
+    layout: Option<&DeltaLayout>,
+) -> Result<(Option<FileDescription>, Made), Fault> {
     // The first rows say how columns are encoded.
     let open = |first: &RecordBatch| {
         let properties = encoding::properties(first, first.num_rows()).set_max_row_group_row_count(Some(ROW_GROUP_ROWS));
         let file = File::create(path).map_err(|e| disk(path, e))?;
         ArrowWriter::try_new(file, rows.schema(), Some(properties.build())).map_err(|e| disk(path, e))
     };
-    let mut writer = None;
-    let mut nan_columns = matches!(rows, CompiledRows::Delta { .. }).then(NanColumns::default);
+    let (mut writer, mut nan_columns) = (None, NanColumns::default());
     let written = make(reader, rows, shards, |made| {
         let writer = match &mut writer {
             Some(writer) => writer,
             none => none.insert(open(made)?),
         };
         writer.write(made).map_err(|e| disk(path, e))?;
-        if let Some(columns) = &mut nan_columns {
-            columns.observe(made);
+        if layout.is_some() {
+            nan_columns.observe(made);
         }
         if writer.in_progress_size() >= ROW_GROUP_BYTES {
             writer.flush().map_err(|e| disk(path, e))?;
@@ -136,11 +157,10 @@ async fn write(reader: &Reader, rows: &CompiledRows, shards: Range<u32>, path: &
     });
     let written = written.await?;
     let mut writer = writer.map_or_else(|| open(&RecordBatch::new_empty(rows.schema())), Ok)?;
-    if let Some(columns) = nan_columns {
-        writer.append_key_value_metadata(columns.into_footer_entry());
-    }
-    writer.close().map_err(|e| disk(path, e))?;
-    Ok(written)
+    let footer = writer.finish().map_err(|e| disk(path, e))?;
+    let description =
+        layout.map(|layout| layout.describe_file(&rows.schema(), &footer, &nan_columns, writer.bytes_written() as u64));
+    Ok((description.transpose().map_err(|e| Fault::internal(format!("compute the statistics of a file: {e}")))?, written))
 }
 
 async fn make(

@@ -19,6 +19,7 @@ use tracing::{Instrument as _, Span, debug, error_span, warn};
 
 use crate::exchange::{HeldPartials, WorkerExchange};
 use crate::fetch;
+use crate::file_pages::PageCache;
 use crate::push::{Address, push, push_result};
 use crate::session::{Client, report};
 use crate::stage::{Bench, ShardFault, StageRunner, nanos};
@@ -31,6 +32,7 @@ pub(crate) struct Agent {
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     bench: Bench,
     exchange: Arc<WorkerExchange>,
+    pages: Arc<PageCache>,
     stages: BTreeMap<Stage, Arc<OpenStage>>,
 }
 
@@ -97,7 +99,8 @@ impl Agent {
         trust: Trust,
     ) -> Self {
         let exchange = bench.exchange.begin(worker, client.clone(), trust);
-        Self { worker, client, reports, bench, exchange, stages: BTreeMap::new() }
+        let pages = Arc::new(PageCache::new(client.clone(), bench.piece_bytes()));
+        Self { worker, client, reports, bench, exchange, pages, stages: BTreeMap::new() }
     }
 
     /// Carries out a command.
@@ -186,7 +189,7 @@ impl Agent {
 
     fn hand(&self) -> Hand {
         let (client, reports, exchange) = (self.client.clone(), self.reports.clone(), Arc::clone(&self.exchange));
-        Hand { worker: self.worker, client, reports, bench: self.bench.clone(), exchange }
+        Hand { worker: self.worker, client, reports, bench: self.bench.clone(), exchange, pages: Arc::clone(&self.pages) }
     }
 }
 
@@ -202,6 +205,7 @@ struct Hand {
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     bench: Bench,
     exchange: Arc<WorkerExchange>,
+    pages: Arc<PageCache>,
 }
 
 impl Hand {
@@ -312,11 +316,12 @@ impl Hand {
     async fn runner(&self, opened: &OpenStage) -> Result<Arc<StageRunner>, Fault> {
         let open = || async {
             let document = self.fetch_broadcast(&opened.work).await.map_err(|s| lost("fetch the work document", &s))?;
-            let bench = self.bench.clone();
+            let (bench, pages, exchange) = (self.bench.clone(), Arc::clone(&self.pages), Arc::clone(&self.exchange));
             let opening = self.bench.reading.spawn(async move {
                 let work: Work =
                     serde_json::from_slice(&document).map_err(|e| Fault::internal(format!("read the work document: {e}")))?;
-                StageRunner::open(work, bench).await
+                let (work, pages) = pages.resolve(work, &exchange).await?;
+                StageRunner::open(work, pages, bench).await
             });
             let runner = AbortOnDropHandle::new(opening).await.map_err(|e| retryable(format!("opening broke off: {e}")))??;
             debug!("stage opened");

@@ -5,6 +5,7 @@ pub mod agent;
 pub mod cache;
 mod exchange;
 mod fetch;
+mod file_pages;
 mod leaves;
 pub mod life;
 pub mod metrics;

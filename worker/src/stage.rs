@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::microseconds;
 use sheaf_dataflow::reader::Reader;
+use sheaf_dataflow::reader::pages::StageDataset;
 use sheaf_dataflow::rows::CompiledRows;
 use sheaf_dataflow::sink::materialise;
 use sheaf_dataflow::stores::Stores;
@@ -26,6 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::cache::ShardCache;
 use crate::exchange::{ExchangeEndpoint, SplitPartial};
+use crate::file_pages::StagePages;
 use crate::metrics::Metrics;
 use crate::parts::take_apart;
 use crate::steps::{Encoder, Steps, Told};
@@ -115,7 +116,7 @@ enum Kind {
     Steps(Arc<Steps>),
     Count(Reader),
     Times { reader: Reader, chunks: Vec<u32> },
-    Materialise { dataset: Box<Dataset>, area: String },
+    Materialise { dataset: StageDataset, area: String },
     Write { reader: Reader, rows: CompiledRows, chunks: Vec<u32>, to: Option<Place> },
 }
 
@@ -124,31 +125,33 @@ pub(crate) type Leaf<T> = (u32, Option<T>);
 
 impl StageRunner {
     /// Opens a work document: plans its SQL, compiles its expressions, builds its program.
-    pub async fn open(work: Work, bench: Bench) -> Result<Self, Fault> {
+    pub(crate) async fn open(work: Work, pages: StagePages, bench: Bench) -> Result<Self, Fault> {
         let bench = Bench { stores: bench.stores.metered(), ..bench };
         bench.cache.settle();
         let (leaves, kind) = match work {
             Work::Count { dataset } => {
-                let units = dataset.units();
-                (units, Kind::Count(Reader::open(Arc::new(dataset), bench.stores.clone(), None).await?))
+                let dataset = pages.attach(dataset)?;
+                (dataset.outline().units(), Kind::Count(Reader::open(dataset, bench.stores.clone(), None).await?))
             }
             Work::Times { dataset, columns, chunks } => {
-                let reader = Reader::open(Arc::new(dataset), bench.stores.clone(), Some(columns)).await?;
+                let reader = Reader::open(pages.attach(dataset)?, bench.stores.clone(), Some(columns)).await?;
                 (chunks.len().saturating_sub(1) as u32, Kind::Times { reader, chunks })
             }
-            Work::Materialise { dataset, area } => (1, Kind::Materialise { dataset: Box::new(dataset), area }),
+            Work::Materialise { dataset, area } => (1, Kind::Materialise { dataset: pages.attach(dataset)?, area }),
             Work::Steps { dataset, view, program } => {
                 let program = sheaf_learn::registry::build_at(&program, bench.level)?;
-                (dataset.shards(), Kind::Steps(Arc::new(Steps::open(dataset, *view, program, &bench).await?)))
+                let dataset = pages.attach(dataset)?;
+                (dataset.outline().shards(), Kind::Steps(Arc::new(Steps::open(dataset, *view, program, &bench).await?)))
             }
             Work::Write { dataset, rows, chunks, to } => {
                 let (leaves, now_ns) = (chunks.len().saturating_sub(1) as u32, dataset.now_ns.unwrap_or_default());
                 // Where this process may not write, an order does not help.
                 let to = to.map(|to| Place::open(&bench.stores, &to)).transpose()?;
-                let reader = Reader::open(Arc::new(dataset), bench.stores.clone(), rows.inputs()).await?;
+                let reader = Reader::open(pages.attach(dataset)?, bench.stores.clone(), rows.inputs()).await?;
                 let rows = rows.compile(reader.schema(), &bench.stores.session(now_ns))?;
                 (leaves, Kind::Write { reader, rows, chunks, to })
             }
+            Work::Paged { .. } => return Err(Fault::internal("the work document is paged twice")),
         };
         Ok(Self { bench, leaves, kind, turn: tokio::sync::Mutex::new(()) })
     }
@@ -319,7 +322,7 @@ impl StageRunner {
                 Ok((microseconds::suffice(reader, shards).await?.to_string(), (0, None)))
             }
             Kind::Materialise { dataset, area } => {
-                let written = materialise(dataset, &self.bench.stores, area).await?;
+                let written = materialise(&dataset.load_whole().await?, &self.bench.stores, area).await?;
                 let rows = written.rows();
                 Ok((serde_json::to_string(&written).map_err(Fault::internal)?, (rows, None)))
             }
@@ -328,11 +331,11 @@ impl StageRunner {
                 let made = ROW_GROUP_BYTES.saturating_add(rows.bytes_at_once());
                 let bytes = reader.working_bytes(shards.clone()).await?.saturating_add(made as u64);
                 let _grant = self.bench.cache.budget().work(bytes).await;
-                let made = match to {
+                let (files, made) = match to {
                     Some(to) => write_chunk(reader, rows, shards, to, task).await?,
-                    None => watch_chunk(reader, rows, shards).await?,
+                    None => (Vec::new(), watch_chunk(reader, rows, shards).await?),
                 };
-                Ok((made.0.to_string(), made))
+                Ok((serde_json::to_string(&files).map_err(Fault::internal)?, made))
             }
         }
     }

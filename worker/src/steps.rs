@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rayon::prelude::*;
-use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::reader::Reader;
+use sheaf_dataflow::reader::pages::StageDataset;
 use sheaf_dataflow::view::{CompiledView, Part, View};
 use sheaf_learn::algorithm::Exchange;
 use sheaf_learn::program::{Chapters, Local, Partial, Program, Step};
@@ -45,7 +45,7 @@ pub struct Told {
 
 /// Everything that a stage of steps keeps.
 pub(crate) struct Steps {
-    dataset: Arc<Dataset>,
+    dataset: StageDataset,
     view: View,
     parts: Vec<Part>,
     pub(crate) keys: Vec<PartKey>,
@@ -100,8 +100,8 @@ impl Reading {
 }
 
 impl Steps {
-    pub(crate) async fn open(dataset: Dataset, view: View, program: Box<dyn Program>, bench: &Bench) -> Result<Self, Fault> {
-        let fingerprint = dataset.fingerprint();
+    pub(crate) async fn open(dataset: StageDataset, view: View, program: Box<dyn Program>, bench: &Bench) -> Result<Self, Fault> {
+        let fingerprint = dataset.outline().fingerprint();
         let (parts, names): (Vec<Part>, Vec<String>) = view.parts().into_iter().unzip();
         let key = |name: String| canonical::hash(&(&fingerprint, name)).map(PartKey::from).map_err(Fault::internal);
         let keys = names.into_iter().map(key).collect::<Result<Vec<_>, _>>()?;
@@ -113,8 +113,8 @@ impl Steps {
             frame: besides.map(|(part, key)| (*part, Arc::clone(key))).unzip(),
             columns: columns.map(|(_, key)| Arc::clone(key)).collect(),
             in_use: bench.cache.in_use(&keys),
-            boundaries: dataset.boundaries(),
-            dataset: Arc::new(dataset),
+            boundaries: dataset.outline().boundaries(),
+            dataset,
             view,
             parts,
             keys,
@@ -135,8 +135,8 @@ impl Steps {
         let compile = || async {
             let parts: Vec<Part> = lacking.iter().map(|at| self.parts[*at]).collect();
             let view = self.view.only(&parts);
-            let reader = Reader::open_view(Arc::clone(&self.dataset), bench.stores.clone(), &view).await?;
-            let session = bench.stores.session(self.dataset.now_ns.unwrap_or_default());
+            let reader = Reader::open_view(self.dataset.clone(), bench.stores.clone(), &view).await?;
+            let session = bench.stores.session(self.dataset.outline().now_ns.unwrap_or_default());
             let view = view.compile(reader.schema(), &session)?;
             Ok::<_, Fault>(Encoder { reader, view, parts, keys: lacking.iter().map(|at| Arc::clone(&self.keys[*at])).collect() })
         };
@@ -155,7 +155,7 @@ impl Steps {
     }
 
     pub(crate) fn count_shards(&self) -> u32 {
-        self.dataset.shards()
+        self.dataset.outline().shards()
     }
 
     /// Returns the chapters that are here, and keeps them from changing.

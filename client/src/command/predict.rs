@@ -20,8 +20,9 @@ use sheaf_records::artifact::Artifact;
 use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
 use sheaf_records::order::{Order, Predict, pin_now};
+use sheaf_records::output::StagedFile;
 use sheaf_records::registry::{Record, Registry};
-use sheaf_score::chunk::{Place, file_name, write_chunk};
+use sheaf_score::chunk::{Place, write_chunk};
 use sheaf_score::watcher::{self, Watcher};
 
 use super::run::{Done, execute, finish};
@@ -203,7 +204,7 @@ async fn local(
     let chunks = chunks(dataset.boundaries(), dataset.shards());
     // Along the same tree as on a cluster.
     let mut tallies = Merger::new(chunks.len() as u32 - 1);
-    let write = async || -> Result<Vec<(String, u64)>, Fault> {
+    let write = async || -> Result<Vec<StagedFile>, Fault> {
         let compiled = match layout? {
             Some(layout) => compiled.into_delta(layout)?,
             None => compiled,
@@ -211,13 +212,13 @@ async fn local(
         let place = Place::open(stores, &output.staging())?;
         let mut files = Vec::new();
         for (index, pair) in chunks.windows(2).enumerate() {
-            let (written, counted) = write_chunk(&reader, &compiled, pair[0]..pair[1], &place, index as u32).await?;
+            let (staged, (written, counted)) = write_chunk(&reader, &compiled, pair[0]..pair[1], &place, index as u32).await?;
             tallies.insert(Block { level: 0, index: index as u32 }, counted, &mut |mut left: Tally, right| {
                 left.merge(right);
                 Ok::<_, Fault>(left)
             })?;
             phase.advance(written);
-            files.push((file_name(index as u32), written));
+            files.extend(staged);
         }
         Ok(files)
     };
@@ -229,7 +230,7 @@ async fn local(
         }
     };
     phase.finish();
-    let rows: u64 = files.iter().map(|(_, rows)| rows).sum();
+    let rows: u64 = files.iter().map(|file| file.rows).sum();
     let path = output.commit(files).await?;
     let mut result = json!({
         "job": null,

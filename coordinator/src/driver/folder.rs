@@ -104,18 +104,17 @@ async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output:
         }
     };
     let chunks = chunks(dataset.boundaries(), dataset.shards());
-    let files: Vec<String> = (0..chunks.len() as u32 - 1).map(file_name).collect();
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
     let work = Work::Write { dataset: dataset.clone(), rows, chunks, to: Some(output.staging()) };
     driver.staged.replace(Some(output));
     let ended = driver.stage(plan, work, false).await?;
-    let written = phases::outputs::<u64>(&ended)?;
-    let rows: u64 = written.iter().sum();
+    let files: Vec<_> = phases::outputs::<Vec<output::StagedFile>>(&ended)?.into_iter().flatten().collect();
+    let rows: u64 = files.iter().map(|file| file.rows).sum();
     if rows != dataset.rows() {
         return Err(Fault::internal(format!("{rows} rows were written, {} were prepared", dataset.rows())));
     }
     let output = driver.staged.replace(None).ok_or_else(|| Fault::internal("the output was discarded before its commit"))?;
-    Ok(Written { path: output.commit(files.into_iter().zip(written).collect()).await?, rows, tally: tally(&ended)? })
+    Ok(Written { path: output.commit(files).await?, rows, tally: tally(&ended)? })
 }
 
 /// Scores rows for what is counted of them, and writes nothing.
@@ -156,9 +155,4 @@ pub fn chunks(mut boundaries: Vec<u32>, shards: u32) -> Vec<u32> {
     boundaries.retain(|b| *b < shards);
     boundaries.push(shards);
     boundaries
-}
-
-/// Name of a chunk's file.
-fn file_name(chunk: u32) -> String {
-    format!("part-{chunk:05}.parquet")
 }

@@ -47,7 +47,7 @@ use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::fault::Fault;
 use sheaf_records::needs::{RUNNING, Running};
 use sheaf_records::order::{ModelId, Order};
-use sheaf_records::work::Work;
+use sheaf_records::work::{Work, WorkWriter};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{Instrument as _, error_span, info, warn};
@@ -154,6 +154,7 @@ struct Driver {
     warnings: Vec<String>,
     /// The output that workers are writing.
     staged: StagedOutput,
+    work_writer: WorkWriter,
 }
 
 /// A phase under way.
@@ -199,6 +200,7 @@ impl Driver {
             accounts: Vec::new(),
             warnings: Vec::new(),
             staged,
+            work_writer: WorkWriter::default(),
         };
         if record.started.is_some() {
             let finished = driver.journal.finished();
@@ -334,7 +336,7 @@ impl Driver {
         let keeper = Keeper::new(self.context.clone(), stage.clone(), due.clone(), record.as_ref());
         let (step, reports) = (resume.step, resume.reports.clone());
         let (position, positions) = watch::channel(Position { step, reports, snapshot: None });
-        let document = self.context.documents.put(&work).await?;
+        let document = self.work_writer.put(&self.context.documents, &work).await?;
         let (reply, ended) = oneshot::channel();
         let host = Host::start(stage.clone(), &work, plan.shards, resume, due, &self.context)?;
         let position = checkpoints.then_some(position);

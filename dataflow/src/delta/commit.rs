@@ -16,7 +16,7 @@ use super::engine::Reading;
 use super::layout::DeltaLayout;
 use super::log::{File, WRITER_TAG};
 use super::parts::Values;
-use super::write::Addition;
+use super::write::{Added, Addition};
 
 /// The `engineInfo` of commits.
 const ENGINE: &str = concat!("sheaf/", env!("CARGO_PKG_VERSION"));
@@ -30,26 +30,13 @@ struct RowTrackingDomain {
     row_id_high_water_mark: i64,
 }
 
-/// A data file that a commit adds.
-#[derive(Debug)]
-pub(super) struct NewFile {
-    /// Path below the table's folder.
-    pub(super) path: String,
-    pub(super) partition_values: Values,
-    pub(super) size: u64,
-    pub(super) modified_ms: i64,
-    pub(super) rows: u64,
-    /// Statistics as JSON text.
-    pub(super) statistics: String,
-}
-
 /// Files that wait to be committed.
 #[derive(Debug)]
 pub(super) struct PendingCommit {
     pub(super) addition: Addition,
     /// The layout that the files were written with.
     pub(super) layout: DeltaLayout,
-    pub(super) files: Vec<NewFile>,
+    pub(super) files: Vec<Added>,
 }
 
 /// Returns the transaction id of a run. The transaction's version is the number of rows that the run wrote.
@@ -75,7 +62,7 @@ impl PendingCommit {
             json!({"metaData": metadata}),
             self.transaction(now),
         ];
-        actions.extend(self.files.iter().map(|file| json!({"add": self.add(file)})));
+        actions.extend(self.files.iter().map(|file| json!({"add": self.add(file, now)})));
         Ok(actions)
     }
 
@@ -94,7 +81,7 @@ impl PendingCommit {
         // With in-commit timestamps, `commitInfo` must be the first action.
         let mut actions = vec![json!({"commitInfo": info}), self.transaction(now)];
         actions.extend(removed.iter().map(|file| json!({"remove": self.remove(file, now)})));
-        let mut adds: Vec<Value> = self.files.iter().map(|file| self.add(file)).collect();
+        let mut adds: Vec<Value> = self.files.iter().map(|file| self.add(file, now)).collect();
         let is_suspended = snapshot.table_properties().row_tracking_suspended == Some(true);
         if table.is_feature_supported(&TableFeature::RowTracking) && !is_suspended {
             actions.push(self.assign_row_ids(&mut adds, snapshot, reading)?);
@@ -134,14 +121,14 @@ impl PendingCommit {
         json!({"txn": {"appId": transaction_id(&self.addition.run), "version": rows, "lastUpdated": now}})
     }
 
-    fn add(&self, file: &NewFile) -> Value {
+    fn add(&self, file: &Added, now: i64) -> Value {
         json!({
             "path": file.path,
-            "partitionValues": file.partition_values,
-            "size": file.size,
-            "modificationTime": file.modified_ms,
+            "partitionValues": file.description.partition_values,
+            "size": file.description.size,
+            "modificationTime": now,
             "dataChange": true,
-            "stats": file.statistics,
+            "stats": file.description.statistics,
             "tags": {WRITER_TAG: self.addition.writer},
         })
     }

@@ -4,7 +4,7 @@
 //! columns get their defaults, and NOT NULL is enforced. Planning converts an empty batch, so it finds every error that does not
 //! depend on the values.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, StructArray, new_empty_array, new_null_array};
@@ -34,6 +34,8 @@ pub struct DeltaLayout {
     partition_columns: Vec<String>,
     /// Whether the table has the feature `allowColumnDefaults`.
     has_defaults: bool,
+    /// Physical names of the columns that get statistics. Only [`super::write::layout`] sets them.
+    pub(super) indexed_columns: BTreeSet<String>,
 }
 
 impl DeltaLayout {
@@ -45,6 +47,7 @@ impl DeltaLayout {
             mapping: configuration.column_mapping_mode(),
             partition_columns: configuration.metadata().partition_columns().to_vec(),
             has_defaults: configuration.is_feature_enabled(&TableFeature::AllowColumnDefaults),
+            indexed_columns: BTreeSet::new(),
         }
     }
 
@@ -64,7 +67,13 @@ impl DeltaLayout {
             columns.push(StructField::nullable(name, data_type));
         }
         let schema = StructType::try_new(columns).map_err(|error| JobError::at("", super::error_text(&error)))?;
-        Ok(Self { schema, mapping: ColumnMappingMode::None, partition_columns: Vec::new(), has_defaults: false })
+        Ok(Self {
+            schema,
+            mapping: ColumnMappingMode::None,
+            partition_columns: Vec::new(),
+            has_defaults: false,
+            indexed_columns: BTreeSet::new(),
+        })
     }
 
     /// Returns whether a table with this layout needs neither partitions nor a table feature.

@@ -1,7 +1,8 @@
 //! Delta tables. The Delta kernel replays the log and writes checkpoints; Sheaf reads and writes the data files and the commits.
 //!
 //! Reading: `log` lists the active files, `skipping` prunes them by statistics, `mapping` identifies their columns, and `rows`
-//! applies deletion vectors and column mapping. Writing: [`write`] checks the table and commits, and `layout` converts the rows.
+//! applies deletion vectors and column mapping. Writing: [`write`] checks the table and commits, `layout` converts the rows, and
+//! `parts` splits them by partition.
 
 mod cast;
 mod checkpoint;
@@ -27,9 +28,10 @@ use engine::Reading;
 pub use layout::DeltaLayout;
 pub(crate) use log::{Column, File, Log};
 pub(crate) use mapping::ColumnMapper;
+pub use parts::{PartitionBuffer, PartitionFile};
 pub(crate) use rows::{Rewritten, rewritten};
 pub(crate) use skipping::LogStatistics;
-pub use statistics::NanColumns;
+pub use statistics::{FileDescription, NanColumns};
 
 /// Reads the log of the table in a folder.
 pub(crate) async fn log(stores: &Stores, folder: &str) -> Result<Log, DataError> {

@@ -3,23 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
-use arrow::datatypes::{DataType, Decimal128Type, DecimalType, Float32Type, Float64Type};
+use arrow::datatypes::{DataType, Decimal128Type, DecimalType, Float32Type, Float64Type, Schema};
 use chrono::{DateTime, Datelike, Utc};
 use datafusion::common::ScalarValue;
 use delta_kernel::table_properties::DataSkippingNumIndexedCols;
 use delta_kernel::{KernelResult, Snapshot};
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::errors::ParquetError;
-use parquet::file::metadata::KeyValue;
-use serde::Serialize;
+use parquet::file::metadata::ParquetMetaData;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::engine::Reading;
 use super::layout::DeltaLayout;
-use crate::parquet_file::ParquetFile;
-
-/// The footer key under which a data file lists its columns that contain NaN.
-const NAN_COLUMNS_KEY: &str = "sheaf.nan_columns";
+use super::parts::Values;
 
 /// The floating-point columns of a data file that contain NaN.
 ///
@@ -42,15 +39,28 @@ impl NanColumns {
             }
         }
     }
+}
 
-    /// Returns the entry for the file's footer.
-    pub fn into_footer_entry(self) -> KeyValue {
-        KeyValue::new(NAN_COLUMNS_KEY.to_owned(), serde_json::Value::from_iter(self.0).to_string())
-    }
+/// The facts that the log records about a data file, apart from its path. The writer of the file provides them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileDescription {
+    pub(super) partition_values: Values,
+    pub(super) size: u64,
+    /// Statistics as JSON text.
+    pub(super) statistics: String,
+}
 
-    fn of_file(file: &ParquetFile) -> Option<Self> {
-        let entry = file.metadata().file_metadata().key_value_metadata()?.iter().find(|entry| entry.key == NAN_COLUMNS_KEY)?;
-        serde_json::from_str(entry.value.as_deref()?).ok().map(Self)
+impl DeltaLayout {
+    /// Describes a data file of `size` bytes that has just been written. The description has no partition values.
+    pub fn describe_file(
+        &self,
+        schema: &Schema,
+        footer: &ParquetMetaData,
+        nan_columns: &NanColumns,
+        size: u64,
+    ) -> Result<FileDescription, ParquetError> {
+        let statistics = to_json(schema, footer, nan_columns, &self.indexed_columns)?;
+        Ok(FileDescription { partition_values: Values::new(), size, statistics })
     }
 }
 
@@ -87,20 +97,25 @@ struct FileStatistics<'a> {
 }
 
 /// Returns the statistics of a data file as the JSON text of the log. Nested columns get none.
-pub(super) fn to_json(file: &ParquetFile, indexed: &BTreeSet<String>) -> Result<String, ParquetError> {
-    let (groups, rows) = (file.metadata().row_groups(), file.row_groups().collect::<Vec<_>>());
-    let nan_columns = NanColumns::of_file(file);
+fn to_json(
+    schema: &Schema,
+    file: &ParquetMetaData,
+    nan_columns: &NanColumns,
+    indexed: &BTreeSet<String>,
+) -> Result<String, ParquetError> {
+    let groups = file.row_groups();
+    let rows: Vec<u64> = groups.iter().map(|group| group.num_rows().unsigned_abs()).collect();
     let mut statistics = FileStatistics { num_records: rows.iter().sum(), ..FileStatistics::default() };
-    for field in file.schema().fields().iter().filter(|field| indexed.contains(field.name()) && !field.data_type().is_nested()) {
+    for field in schema.fields().iter().filter(|field| indexed.contains(field.name()) && !field.data_type().is_nested()) {
         let name = field.name().as_str();
-        let footer = StatisticsConverter::try_new(name, file.schema(), file.metadata().file_metadata().schema_descr())?;
+        let footer = StatisticsConverter::try_new(name, schema, file.file_metadata().schema_descr())?;
         let footer = footer.with_missing_null_counts_as_zero(false);
         let nulls = footer.row_group_null_counts(groups)?;
         if nulls.null_count() > 0 {
             continue;
         }
         statistics.null_count.insert(name, nulls.values().iter().sum());
-        if field.data_type().is_floating() && nan_columns.as_ref().is_none_or(|columns| columns.0.contains(name)) {
+        if nan_columns.0.contains(name) {
             continue;
         }
         let with_values: Vec<usize> = (0..rows.len()).filter(|group| nulls.value(*group) < rows[*group]).collect();

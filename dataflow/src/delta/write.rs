@@ -3,26 +3,21 @@
 //!
 //! A write that the table cannot take fails with [`DataError::Job`]. After that error it is certain that nothing was committed.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
-use futures::{StreamExt, TryStreamExt};
 use sheaf_job::{JobError, Mode};
 
-use super::commit::{NewFile, PendingCommit, transaction_id};
+use super::commit::{PendingCommit, transaction_id};
 use super::engine::Reading;
 use super::layout::DeltaLayout;
 use super::log::{self, File};
-use super::parts::{self, Values};
+use super::statistics::FileDescription;
 use super::{checkpoint, failed, features, opened, statistics};
 use crate::error::DataError;
-use crate::parquet_file::ParquetFile;
-use crate::pin::PinnedFile;
 use crate::stores::Stores;
-use crate::table::PARALLEL;
 
 /// The number of times that a commit is retried after another writer took its version.
 const MAX_CONFLICTS: u32 = 100;
@@ -34,6 +29,8 @@ pub struct Added {
     pub path: String,
     /// Rows in it.
     pub rows: u64,
+    /// Its size, partition values and statistics.
+    pub description: FileDescription,
 }
 
 /// Who adds files to a table, and how.
@@ -78,9 +75,12 @@ pub async fn check(stores: &Stores, folder: &str, addition: Addition) -> Result<
 
 /// Returns the layout that rows must be written with, or rejects their schema. If there is no table, it is that of a new one.
 pub async fn layout(stores: &Stores, folder: &str, rows: SchemaRef) -> Result<DeltaLayout, DataError> {
-    with_table(stores, folder, move |table, _| {
-        let layout = table.map_or_else(|| DeltaLayout::for_new_table(&rows), |snapshot| Ok(DeltaLayout::of_table(&snapshot)))?;
+    with_table(stores, folder, move |table, reading| {
+        let table = table.as_deref();
+        let mut layout =
+            table.map_or_else(|| DeltaLayout::for_new_table(&rows), |snapshot| Ok(DeltaLayout::of_table(snapshot)))?;
         layout.file_schema(rows)?;
+        layout.indexed_columns = statistics::indexed_columns(&layout, table.map(|snapshot| (snapshot, reading)))?;
         Ok(layout)
     })
     .await
@@ -103,50 +103,7 @@ pub async fn add(
     layout: DeltaLayout,
     files: Vec<Added>,
 ) -> Result<(), DataError> {
-    let folder = folder.trim_end_matches('/');
-    let (run, planned) = (addition.run.clone(), layout.clone());
-    let (committed, indexed) = with_table(stores, folder, move |table, reading| {
-        let indexed = statistics::indexed_columns(&planned, table.as_deref().map(|snapshot| (snapshot, reading)))?;
-        Ok((committed_rows(table.as_deref(), reading, &run)?, indexed))
-    })
-    .await?;
-    let by = layout.physical_partition_columns();
-    let is_committed_whole = |file: &Added| by.is_empty() && file.rows > 0;
-    if committed.is_none() {
-        let mut parts = Vec::new();
-        for file in files.iter().filter(|file| file.rows > 0) {
-            match is_committed_whole(file) {
-                true => parts.push((file.clone(), Values::new())),
-                false => parts.extend(parts::cut(stores, folder, file, by.clone()).await?),
-            }
-        }
-        let described: Vec<_> =
-            parts.into_iter().map(|(file, values)| describe(stores, folder, file, values, &indexed)).collect();
-        let files = futures::stream::iter(described).buffered(PARALLEL).try_collect().await?;
-        commit(stores, folder, Arc::new(PendingCommit { addition, layout, files })).await?;
-    }
-    for file in files.iter().filter(|file| !is_committed_whole(file)) {
-        if let Err(error) = stores.delete(&format!("{folder}/{}", file.path)).await {
-            tracing::warn!(folder, file = file.path, %error, "an intermediate file was not removed; VACUUM will remove it");
-        }
-    }
-    Ok(())
-}
-
-/// Reads the size and the statistics of a new file.
-async fn describe(
-    stores: &Stores,
-    folder: &str,
-    file: Added,
-    partition_values: Values,
-    indexed: &BTreeSet<String>,
-) -> Result<NewFile, DataError> {
-    let location = format!("{folder}/{}", file.path);
-    let pinned = PinnedFile::pin(stores, &location, file.path.clone()).await?;
-    let footer = ParquetFile::open(stores, &pinned).await?;
-    let statistics = statistics::to_json(&footer, indexed).map_err(|error| DataError::internal(&location, error))?;
-    let modified_ms = pinned.modified_ns / 1_000_000;
-    Ok(NewFile { path: file.path, partition_values, size: pinned.size, modified_ms, rows: file.rows, statistics })
+    commit(stores, folder.trim_end_matches('/'), Arc::new(PendingCommit { addition, layout, files })).await
 }
 
 /// The next version of a table, ready to be written.
@@ -194,7 +151,10 @@ fn next_version(
         return Ok(None);
     }
     features::check_writable(&snapshot)?;
-    if DeltaLayout::of_table(&snapshot) != pending.layout {
+    // Statistics are optional, so the files stay valid if other columns are indexed by now.
+    let mut current = DeltaLayout::of_table(&snapshot);
+    current.indexed_columns.clone_from(&pending.layout.indexed_columns);
+    if current != pending.layout {
         return Err(changed().into());
     }
     let actions = pending.update_actions(&snapshot, reading, &replaced_files(&snapshot, reading, &pending.addition)?)?;

@@ -1,14 +1,17 @@
 //! Results that become one version of a Delta table. They appear with a single commit, and the rows that they replace stay in the
 //! table's history. A run that fails removes its files; those of a killed run are not part of the table, and VACUUM removes them.
 
+use std::collections::HashSet;
+
 use arrow::datatypes::SchemaRef;
 use sheaf_dataflow::delta::DeltaLayout;
 use sheaf_dataflow::delta::write::{self, Added, Addition};
 use sheaf_dataflow::stores::Stores;
 
 use super::objects::remove_folders;
-use super::{Target, not_replaced, refused};
-use crate::fault::Fault;
+use super::{StagedFile, Target, not_replaced, refused};
+use crate::fault::{Fault, Kind};
+use crate::retry;
 
 /// A version being written.
 #[derive(Debug)]
@@ -77,9 +80,30 @@ impl Version {
         format!("{}/{}", self.place, self.folder())
     }
 
-    pub(super) async fn commit(mut self, files: Vec<(String, u64)>) -> Result<String, Fault> {
-        let folder = self.folder();
-        let files = files.into_iter().map(|(name, rows)| Added { path: format!("{folder}/{name}"), rows }).collect();
+    /// Returns the files as the log records them, after checking with one listing that they are in the table's folder.
+    async fn locate(&self, files: Vec<StagedFile>) -> Result<Vec<Added>, Fault> {
+        let (folder, staging) = (self.folder(), self.staging());
+        let listed = retry::store(|| self.stores.list(&staging)).await?;
+        let names: HashSet<&str> = listed.iter().filter_map(|location| location.rsplit('/').next()).collect();
+        let convert = |StagedFile { name, rows, delta }| {
+            if !names.contains(name.as_str()) {
+                let remedy = "the table must be on storage that the coordinator and all workers share";
+                return Err(Fault::new(Kind::Data, format!("{staging}/{name} not found, though a worker wrote it; {remedy}")));
+            }
+            let description = delta.ok_or_else(|| Fault::internal(format!("{name} was not written for a Delta table")))?;
+            Ok(Added { path: format!("{folder}/{name}"), rows, description })
+        };
+        files.into_iter().map(convert).collect()
+    }
+
+    pub(super) async fn commit(mut self, files: Vec<StagedFile>) -> Result<String, Fault> {
+        let files = match self.locate(files).await {
+            Ok(files) => files,
+            Err(fault) => {
+                self.discard().await;
+                return Err(fault);
+            }
+        };
         let layout =
             self.layout.take().ok_or_else(|| Fault::internal("the files of a Delta table were written without a layout"))?;
         match write::add(&self.stores, &self.place, addition(&self.target), *layout, files).await {

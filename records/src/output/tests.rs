@@ -26,7 +26,7 @@ async fn write(target: &Target, output: Output, text: &str, files: usize) -> Res
         std::fs::write(Path::new(&staging).join(name), text).unwrap();
     }
     assert!(staging.contains(&target.token));
-    output.commit(names.into_iter().map(|name| (name, 1)).collect()).await
+    output.commit(names.into_iter().map(|name| StagedFile { name, rows: 1, delta: None }).collect()).await
 }
 
 async fn write_to(folder: &Path, target: &Target, text: &str, files: usize) -> Result<String, Fault> {
@@ -183,15 +183,22 @@ async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed(
     let table = Target { format: Some(Format::Delta), ..target(&folder.path().join("out"), Mode::Append, "a", "1") };
     let (former, mut successor) = (table.open(&stores).await.unwrap(), table.open(&stores).await.unwrap());
     let rows = RecordBatch::try_from_iter([("id", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
-    successor.plan_layout(rows.schema()).await.unwrap();
+    let layout = successor.plan_layout(rows.schema()).await.unwrap().unwrap();
     std::fs::create_dir_all(successor.staging()).unwrap();
     let file = Path::new(&successor.staging()).join("part-00000.parquet");
     let mut writer = ArrowWriter::try_new(std::fs::File::create(&file).unwrap(), rows.schema(), None).unwrap();
     writer.write(&rows).unwrap();
-    writer.close().unwrap();
-    successor.commit(vec![("part-00000.parquet".to_owned(), 1)]).await.unwrap();
+    let (footer, size) = (writer.close().unwrap(), file.metadata().unwrap().len());
+    let delta = Some(layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size).unwrap());
+    let staged = StagedFile { name: "part-00000.parquet".to_owned(), rows: 1, delta };
+    successor.commit(vec![staged.clone()]).await.unwrap();
     former.discard().await;
     assert!(file.exists());
+
+    // A file that a worker wrote to a disk of its own is not committed.
+    let mut next = Target { token: "2".into(), ..table }.open(&stores).await.unwrap();
+    next.plan_layout(rows.schema()).await.unwrap();
+    assert!(next.commit(vec![staged]).await.unwrap_err().message.contains("run-2/part-00000.parquet not found"));
 }
 
 #[tokio::test]
