@@ -2,6 +2,7 @@
 //! process with a log of its own. Everything is below one temporary folder; every process is killed when the
 //! cluster is dropped, also by a panic, and then all logs are shown.
 
+mod failure;
 pub mod job;
 pub mod node;
 mod options;
@@ -59,6 +60,7 @@ struct Seat {
 impl Cluster {
     /// Starts a coordinator and the workers, and waits until all have joined.
     pub fn start(program: &Path, setup: Setup) -> Self {
+        failure::record_panics();
         let folder = tempfile::Builder::new().prefix("sheaf-faults-").tempdir().unwrap();
         for name in ["logs", "state", "store", "spill", "data", "more"] {
             std::fs::create_dir_all(folder.path().join(name)).unwrap();
@@ -179,7 +181,10 @@ impl Cluster {
         let join = launch.through.unwrap_or(self.address).to_string();
         let mut command = match (&launch.disk, launch.address_space, &launch.cage) {
             (Some(disk), _, _) => disk.command(&self.program, self.folder()),
-            (None, Some(bytes), _) => self.behind(&format!("ulimit -v {}", bytes / 1024)),
+            // glibc reserves 64 MiB for each thread's arena, and a backtrace maps the program again. Either would use up the limit.
+            (None, Some(bytes), _) => {
+                self.behind(&format!("export MALLOC_ARENA_MAX=1 RUST_BACKTRACE=0 && ulimit -v {}", bytes / 1024))
+            }
             (None, None, Some(processes)) => self.behind(&format!("echo $$ > '{}'", processes.display())),
             (None, None, None) => self.plain(&self.program),
         };
@@ -497,7 +502,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() && !self.finished {
-            eprintln!("the cluster's logs:\n{}", self.logs());
+            eprintln!("the cluster's logs:\n{}\n---- the test {}", self.logs(), failure::take_last_panic());
         }
         // Workers first: they would warn about the coordinator's end.
         self.workers.clear();

@@ -34,15 +34,15 @@ fn start_misadvertised_worker(cluster: &mut Cluster) -> TcpListener {
 
 /// Kills an owner with SIGKILL while it is fetching partials. A holder that never answers keeps the step open until then.
 pub fn owner_killed(case: &Case) -> Figures {
-    let work = Work::longer();
+    let work = Work::default();
     let (undisturbed, mut cluster) = (work.undisturbed(case), start_cluster(case, &work));
     let decoy = start_misadvertised_worker(&mut cluster);
     decoy.set_nonblocking(true).unwrap();
     let job = cluster.submit("job.yaml", &[]);
     let _fetching = cluster.until("an owner to fetch from the fourth worker", |_| decoy.accept().ok());
     cluster.kill_worker(1);
-    cluster
-        .until("the step to be aborted", |cluster| cluster.log().contains("left before it reduced its partition").then_some(()));
+    // The reason is the loss or another owner's failed read, whichever the coordinator learns first.
+    cluster.until("the step to be aborted", |cluster| cluster.log().contains("is computed again").then_some(()));
     cluster.kill_worker(4);
     let shown = cluster.wait_end(&job);
     same(&cluster, &shown, &undisturbed);
@@ -52,7 +52,7 @@ pub fn owner_killed(case: &Case) -> Figures {
 
 /// The other workers cannot connect to one worker. The coordinator merges the partials instead.
 pub fn peer_unreachable(case: &Case) -> Figures {
-    let work = Work::longer();
+    let work = Work::default();
     let (undisturbed, mut cluster) = (work.undisturbed(case), start_cluster(case, &work));
     drop(start_misadvertised_worker(&mut cluster));
     let job = cluster.submit("job.yaml", &[]);

@@ -60,7 +60,7 @@ pub fn poison(case: &Case) -> Figures {
     let undisturbed = work.undisturbed(case);
     let setup = Setup::workers(0).restarting(Duration::from_millis(300)).coordinator(&["--running-jobs", "2"]);
     let mut cluster = Cluster::start(&case.program, setup);
-    cluster.announce(&[" lost", "computed alone", "disconnected", "ended its workers", " failed", "gave"]);
+    cluster.announce(&[" lost", "computed alone", "disconnected", "ended its workers", " failed", "gave", "is tried again"]);
     for number in 1..=3 {
         cluster.start_worker_with(number, Launch { address_space: Some(ADDRESS_SPACE), ..Launch::default() });
         cluster.wait_joined(number);
@@ -75,9 +75,11 @@ pub fn poison(case: &Case) -> Figures {
     let error = shown["error"].as_str().unwrap_or_default().to_owned();
     assert!(error.contains("shard"), "the error does not name the shard: {error}");
     assert!(error.contains(&file), "the error does not name the file {file}: {error}");
-    let endings: Vec<String> = (1..=3).flat_map(|number| cluster.endings(number)).collect();
-    let aborted = endings.iter().filter(|ending| ending.contains("signal 6")).count();
-    assert!(aborted >= 3, "workers ended {aborted} times by the failed allocation, in all: {endings:?}");
+    // The coordinator sees a connection close before the process can be waited for.
+    let aborted = cluster.until("three workers to end by the failed allocation", |cluster| {
+        let endings = (1..=3).flat_map(|number| cluster.endings(number));
+        Some(endings.filter(|ending| ending.contains("signal 6")).count()).filter(|aborted| *aborted >= 3)
+    });
     let shown = cluster.wait_end(&sound);
     same(&cluster, &shown, &undisturbed);
     cluster.finish();
