@@ -9,13 +9,18 @@
 //! Shards are leased and counted as in any other step, but a worker reports only the digest of a partial and *holds* its bytes.
 //! When every shard is covered, each partition gets an *owner* among the holders, which fetches that partition of exactly the
 //! accepted partials. A lost holder takes its partials with it, so the step is aborted and computed again by the others.
+//!
+//! While the same workers complete step after step, `Reduce` is sent together with `Compute` and names the *leased* shards. Owners
+//! then fetch each partial as soon as it exists, which halves the round trips. Partials are pure functions of their shards, so
+//! these early results are valid whichever copy the coordinator accepts. If a leaseholder has not answered when every shard is
+//! covered, the remaining partitions are assigned again in the usual way.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use crate::id::{Stage, Step, Token, WorkerId};
 
-/// The accepted partials of a step, by the worker that holds them.
+/// The accepted or leased shards of a step, by the worker that holds them.
 pub type PartialHolders = Arc<[(WorkerId, Vec<Range<u32>>)]>;
 
 /// An event of a reduce-scatter step.

@@ -84,6 +84,8 @@ pub(crate) struct StageRun {
     exchange: Option<ExchangeRun>,
     /// The workers that held partials in the last such step.
     last_holders: Vec<WorkerId>,
+    /// Whether that step was completed.
+    was_reduced: bool,
 }
 
 impl StageRun {
@@ -110,6 +112,7 @@ impl StageRun {
             step: None,
             exchange: None,
             last_holders: Vec::new(),
+            was_reduced: false,
         }
     }
 

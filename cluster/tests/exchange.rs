@@ -10,13 +10,14 @@ use sheaf_cluster::exchange::{ExchangeCommand, ExchangeEvent, ExchangeMessage, P
 use sheaf_cluster::{Command, Engine, Event, Millis, Options, Stage, StagePlan, Step, Term, Token, WorkerId};
 
 const SHARDS: u32 = 37;
-const STEPS: u32 = 6;
+const STEPS: u32 = 12;
 
 /// Work that a worker has been given and not done yet.
 #[derive(Debug, Clone)]
 enum WorkerTask {
     Prepare(Token),
-    Compute(Step, Token, Range<u32>),
+    Compute(Step, Token, Vec<Range<u32>>),
+    Report(Step, Token, Range<u32>),
     Reduce(Step, Token, u32, PartialHolders),
 }
 
@@ -27,6 +28,8 @@ struct FaultCounts {
     holders_drained: u32,
     aborts: u32,
     refused_sums: u32,
+    early_results: u32,
+    reassigned: u32,
 }
 
 struct ExchangeWorld<'a> {
@@ -37,8 +40,8 @@ struct ExchangeWorld<'a> {
     step: Step,
     partitions: Vec<u32>,
     joined: u64,
-    /// The partials that each live worker holds, by step and first shard.
-    held: BTreeMap<WorkerId, BTreeMap<(Step, u32), u32>>,
+    /// The partials that each live worker holds, as the step and the bounds of their shards.
+    held: BTreeMap<WorkerId, BTreeSet<(Step, u32, u32)>>,
     tasks: Vec<(WorkerId, WorkerTask)>,
     /// Events that were delivered, and may be delivered again.
     delivered: Vec<Event>,
@@ -46,6 +49,10 @@ struct ExchangeWorld<'a> {
     computed: BTreeMap<(Token, u32), Vec<u32>>,
     accepted: BTreeMap<u32, Vec<u32>>,
     owners: BTreeSet<WorkerId>,
+    /// The partitions that have been given to an owner in this step.
+    assigned: BTreeSet<u32>,
+    /// The number of shards that have been accepted in this step.
+    covered: u32,
     completed: u32,
     /// Whether a worker was killed, or an owner made to fail, since the step began.
     is_disturbed: bool,
@@ -65,14 +72,14 @@ impl ExchangeWorld<'_> {
     fn join(&mut self) {
         self.joined += 1;
         let worker = WorkerId(self.joined);
-        self.held.insert(worker, BTreeMap::new());
+        self.held.insert(worker, BTreeSet::new());
         self.tell(Event::WorkerJoined { worker, threads: 1 });
     }
 
     fn begin_step(&mut self) {
         self.step = self.step.next();
         self.partitions = (0..7).filter(|partition| *partition == 0 || self.draw(4) > 0).collect();
-        (self.accepted, self.owners, self.is_disturbed) = Default::default();
+        (self.accepted, self.owners, self.assigned, self.covered, self.is_disturbed) = Default::default();
         self.tell(self.wrap(self.step, ExchangeEvent::StepReady { partitions: self.partitions.clone() }));
     }
 
@@ -94,7 +101,7 @@ impl ExchangeWorld<'_> {
         match command {
             Command::OpenStage { worker, token, .. } => self.tasks.push((worker, WorkerTask::Prepare(token))),
             Command::Compute { worker, step, token, ranges, .. } => {
-                self.tasks.extend(ranges.into_iter().map(|range| (worker, WorkerTask::Compute(step, token, range))));
+                self.tasks.push((worker, WorkerTask::Compute(step, token, ranges)));
             }
             Command::Exchange(ExchangeMessage { step, body, .. }) => {
                 assert_eq!(step, self.step);
@@ -102,12 +109,14 @@ impl ExchangeWorld<'_> {
                     (ExchangeCommand::Reduce { worker, token, partition, holders }, _) => {
                         assert!(self.held.contains_key(&worker), "worker {worker} is gone and is made an owner");
                         self.owners.insert(worker);
+                        self.counts.reassigned += u32::from(!self.assigned.insert(partition));
                         self.tasks.push((worker, WorkerTask::Reduce(step, token, partition, holders)));
                     }
                     (
                         ExchangeCommand::AcceptResult { partition },
                         Event::Exchange(ExchangeMessage { body: ExchangeEvent::Reduced { token, .. }, .. }),
                     ) => {
+                        self.counts.early_results += u32::from(self.covered < SHARDS);
                         let result = self.computed[&(*token, partition)].clone();
                         assert_eq!(self.accepted.insert(partition, result), None, "a partition was accepted twice");
                     }
@@ -127,7 +136,8 @@ impl ExchangeWorld<'_> {
             }
             Command::DrainDone { worker } => self.remove(worker),
             Command::RefuseSum { .. } => self.counts.refused_sums += 1,
-            Command::AcceptSum { .. } | Command::StartJob { .. } | Command::Note(_) => {}
+            Command::AcceptSum { range, .. } => self.covered += range.len() as u32,
+            Command::StartJob { .. } | Command::Note(_) => {}
             other => panic!("{other:?}"),
         }
         false
@@ -142,20 +152,29 @@ impl ExchangeWorld<'_> {
         let stage = self.stage.clone();
         let event = match task {
             WorkerTask::Prepare(token) => Event::Prepared { worker, stage, token },
-            WorkerTask::Compute(step, token, range) => {
-                self.held.get_mut(&worker).unwrap().insert((step, range.start), range.end);
-                Event::SumArrived { worker, stage, step, token, range, digest: 0 }
+            WorkerTask::Compute(step, token, ranges) => {
+                self.held.get_mut(&worker).unwrap().extend(ranges.iter().map(|range| (step, range.start, range.end)));
+                return self.tasks.extend(ranges.into_iter().map(|range| (worker, WorkerTask::Report(step, token, range))));
             }
+            WorkerTask::Report(step, token, range) => Event::SumArrived { worker, stage, step, token, range, digest: 0 },
             WorkerTask::Reduce(step, token, partition, holders) => {
-                let (mut counts, mut is_missing) = (vec![0; SHARDS as usize], false);
+                let (mut counts, mut is_missing, mut must_wait) = (vec![0; SHARDS as usize], false, false);
                 for (holder, range) in holders.iter().flat_map(|(holder, ranges)| ranges.iter().map(move |range| (holder, range)))
                 {
-                    is_missing |= self.held.get(holder).is_none_or(|held| !held.contains_key(&(step, range.start)));
+                    is_missing |= !self.held.contains_key(holder);
+                    must_wait |= self.held.get(holder).is_some_and(|held| !held.contains(&(step, range.start, range.end)));
                     range.clone().for_each(|shard| counts[shard as usize] += 1);
                 }
-                assert!(!is_missing || self.is_disturbed || step != self.step, "a holder was released too early");
+                if must_wait && !is_missing {
+                    // An owner waits for partials that do not exist yet, until its step is over.
+                    let is_current = step == self.step;
+                    return self
+                        .tasks
+                        .extend(is_current.then_some((worker, WorkerTask::Reduce(step, token, partition, holders))));
+                }
                 if is_missing || self.draw(60) == 0 {
-                    self.is_disturbed |= step == self.step;
+                    // A holder that was released too early is no excuse for an abort.
+                    self.is_disturbed |= !is_missing && step == self.step;
                     self.wrap(step, ExchangeEvent::Failed { worker, token, message: "unreachable".into() })
                 } else {
                     self.computed.insert((token, partition), counts);
@@ -217,6 +236,8 @@ fn simulate(seed: u64, counts: &mut FaultCounts) {
         computed: BTreeMap::new(),
         accepted: BTreeMap::new(),
         owners: BTreeSet::new(),
+        assigned: BTreeSet::new(),
+        covered: 0,
         completed: 0,
         is_disturbed: false,
         counts,
@@ -226,7 +247,7 @@ fn simulate(seed: u64, counts: &mut FaultCounts) {
     world.tell(Event::JobQueued { job, namespace, priority: 0, deadline: None, submitted: Millis(0) });
     world.tell(Event::StageOpened { stage, plan: StagePlan::tasks(SHARDS) });
     world.begin_step();
-    for round in 0..5_000 {
+    for round in 0..20_000 {
         if world.completed == STEPS {
             return;
         }
@@ -239,6 +260,9 @@ fn simulate(seed: u64, counts: &mut FaultCounts) {
 fn every_partition_merges_every_shard_once_through_kills_drains_and_joins() {
     let mut counts = FaultCounts::default();
     (0..400).for_each(|seed| simulate(seed, &mut counts));
-    let FaultCounts { owners_killed, holders_drained, aborts, refused_sums } = counts;
-    assert!([owners_killed, holders_drained, aborts, refused_sums].iter().all(|count| *count >= 50), "{counts:?}");
+    let FaultCounts { owners_killed, holders_drained, aborts, refused_sums, early_results, reassigned } = counts;
+    assert!(
+        [owners_killed, holders_drained, aborts, refused_sums, early_results, reassigned].iter().all(|count| *count >= 50),
+        "{counts:?}"
+    );
 }

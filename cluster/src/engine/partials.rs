@@ -27,6 +27,7 @@ impl Engine {
             return;
         }
         let Some(run) = self.stages.get_mut(&stage) else { return };
+        run.record_answer(worker, step, token);
         let (term, range) = match &shards {
             PartialShards::Block(block) => (self.tokens.term(), block.range(run.shards())),
             PartialShards::Sum(range) => (self.tokens.term(), range.clone()),

@@ -1,7 +1,7 @@
 //! The state of a reduce-scatter step: which workers hold partials, and which owners have not answered yet.
 //! [`crate::exchange`] describes the protocol.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{Context, StageRun};
@@ -9,17 +9,31 @@ use crate::command::Command;
 use crate::exchange::{ExchangeCommand, ExchangeEvent, ExchangeMessage, PartialHolders};
 use crate::id::{Step, Token, WorkerId};
 use crate::note::What;
+use crate::placement::Layout;
 
 /// A reduce-scatter step that is neither complete nor aborted.
 #[derive(Debug, Clone)]
 pub(super) struct ExchangeRun {
     step: Step,
     partitions: Vec<u32>,
-    holders: BTreeMap<WorkerId, Vec<Range<u32>>>,
+    holders: Layout,
     /// The reason why the step cannot be completed.
     failure: Option<String>,
-    /// Once every shard is covered: the token of the owners, and the owner of each partition without a result.
+    /// Once owners are assigned: their token, and the owner of each partition without a result.
     pending: Option<(Token, BTreeMap<u32, WorkerId>)>,
+    /// Present until every shard is covered, if the owners were assigned at the start of the step.
+    early: Option<EarlyAssignment>,
+}
+
+/// The leases on which owners rely that were assigned at the start of a step.
+#[derive(Debug, Clone)]
+struct EarlyAssignment {
+    token: Token,
+    leases: Layout,
+    /// The leaseholders that have computed their partials.
+    answered: BTreeSet<WorkerId>,
+    /// Whether an owner has failed or a leaseholder has left.
+    has_failed: bool,
 }
 
 impl StageRun {
@@ -27,27 +41,49 @@ impl StageRun {
     pub fn handle_exchange(&mut self, step: Step, event: ExchangeEvent, cx: &mut Context) {
         let pending = self.exchange.as_mut().filter(|exchange| exchange.step == step).and_then(|exchange| {
             let (token, owners) = exchange.pending.as_mut()?;
-            Some((*token, owners, &mut exchange.failure))
+            Some((*token, owners, &mut exchange.failure, &mut exchange.early))
         });
         match (event, pending) {
             (ExchangeEvent::StepReady { partitions }, _) => {
                 let was_under_way = self.is_under_way();
                 self.begin(step, cx);
                 if !was_under_way && self.is_under_way() {
-                    self.exchange =
-                        Some(ExchangeRun { step, partitions, holders: BTreeMap::new(), failure: None, pending: None });
+                    self.exchange = Some(self.begin_exchange(step, partitions, cx));
                 }
             }
-            (ExchangeEvent::Reduced { worker, token, partition }, Some((expected, owners, _)))
+            (ExchangeEvent::Reduced { worker, token, partition }, Some((expected, owners, ..)))
                 if token == expected && owners.get(&partition) == Some(&worker) =>
             {
                 owners.remove(&partition);
                 self.command_exchange(step, ExchangeCommand::AcceptResult { partition }, cx);
             }
-            (ExchangeEvent::Failed { worker, token, message }, Some((expected, _, failure))) if token == expected => {
+            (ExchangeEvent::Failed { token, .. }, Some((expected, _, _, Some(early)))) if token == expected => {
+                early.has_failed = true;
+            }
+            (ExchangeEvent::Failed { worker, token, message }, Some((expected, _, failure, None))) if token == expected => {
                 failure.get_or_insert(format!("worker {worker} could not reduce its partition: {message}"));
             }
             _ => {}
+        }
+    }
+
+    /// Creates the state of a step that has just begun, and assigns its owners at once if nothing has changed since the last one.
+    fn begin_exchange(&mut self, step: Step, partitions: Vec<u32>, cx: &mut Context) -> ExchangeRun {
+        let mut exchange = ExchangeRun { step, partitions, holders: Layout::new(), failure: None, pending: None, early: None };
+        let is_all_leased = self.step.as_ref().is_some_and(|run| run.waiting() == 0);
+        if self.was_reduced && is_all_leased && self.layout.keys().eq(&self.last_holders) {
+            let (token, leases) = (self.token, self.layout.clone());
+            exchange.pending = Some(self.assign_owners(step, &exchange.partitions, &leases, cx));
+            exchange.early = Some(EarlyAssignment { token, leases, answered: BTreeSet::new(), has_failed: false });
+        }
+        exchange
+    }
+
+    /// Records that a worker has sent a partial, accepted or not. It then holds all partials of that lease.
+    pub fn record_answer(&mut self, worker: WorkerId, step: Step, token: Token) {
+        let early = self.exchange.as_mut().filter(|exchange| exchange.step == step).and_then(|exchange| exchange.early.as_mut());
+        if let Some(early) = early.filter(|early| early.token == token) {
+            early.answered.insert(worker);
         }
     }
 
@@ -63,6 +99,9 @@ impl StageRun {
 
     /// Records that a worker has left the stage, with any partials that it held.
     pub(super) fn lose_holder(&mut self, worker: WorkerId) {
+        if let Some(early) = self.exchange.as_mut().and_then(|exchange| exchange.early.as_mut()) {
+            early.has_failed |= early.leases.contains_key(&worker);
+        }
         if let Some(exchange) = self.exchange.as_mut().filter(|exchange| exchange.holders.contains_key(&worker)) {
             let is_owner = exchange.pending.as_ref().is_some_and(|(_, owners)| owners.values().any(|owner| *owner == worker));
             let when = if is_owner { "before it reduced its partition" } else { "with partial results" };
@@ -76,8 +115,17 @@ impl StageRun {
         // that kills workers is identified only within one step.
         let is_covered = self.step.as_ref().is_some_and(|step| step.is_complete());
         let Some(mut exchange) = self.exchange.take_if(|_| is_covered) else { return false };
-        if exchange.failure.is_none() && exchange.pending.is_none() {
-            exchange.pending = Some(self.assign_owners(&exchange, cx));
+        let unassigned = match (exchange.early.take(), &exchange.pending) {
+            (Some(early), _) if !early.has_failed && early.leases.keys().eq(&early.answered) => {
+                exchange.holders = early.leases;
+                None
+            }
+            (Some(_), Some((_, owners))) => Some(owners.keys().copied().collect()),
+            (None, Some(_)) => None,
+            (_, None) => Some(exchange.partitions.clone()),
+        };
+        if let Some(partitions) = unassigned.filter(|_| exchange.failure.is_none()) {
+            exchange.pending = Some(self.assign_owners(exchange.step, &partitions, &exchange.holders, cx));
         }
         let (step, is_reduced) = (exchange.step, exchange.pending.as_ref().is_some_and(|(_, owners)| owners.is_empty()));
         if is_reduced {
@@ -92,24 +140,26 @@ impl StageRun {
             self.exchange = Some(exchange);
             return false;
         }
-        self.last_holders = exchange.holders.into_keys().collect();
+        (self.last_holders, self.was_reduced) = (exchange.holders.into_keys().collect(), is_reduced);
         true
     }
 
     /// Gives every partition to a holder. The same holders get the same partitions, so that their caches serve the next step.
     /// A straggler whose shards were computed by others holds nothing, and so owns nothing.
-    fn assign_owners(&mut self, exchange: &ExchangeRun, cx: &mut Context) -> (Token, BTreeMap<u32, WorkerId>) {
-        let holders: PartialHolders = exchange.holders.iter().map(|(worker, ranges)| (*worker, ranges.clone())).collect();
+    fn assign_owners(
+        &mut self,
+        step: Step,
+        partitions: &[u32],
+        holders: &Layout,
+        cx: &mut Context,
+    ) -> (Token, BTreeMap<u32, WorkerId>) {
+        let holders: PartialHolders = holders.iter().map(|(worker, ranges)| (*worker, ranges.clone())).collect();
         let (token, mut owners) = (self.mint(cx), BTreeMap::new());
-        for &partition in &exchange.partitions {
+        for &partition in partitions {
             // The stage's number spreads the first partitions of concurrent stages over different workers.
             let (worker, _) = holders[(partition as usize + self.stage.number as usize) % holders.len()];
             owners.insert(partition, worker);
-            self.command_exchange(
-                exchange.step,
-                ExchangeCommand::Reduce { worker, token, partition, holders: holders.clone() },
-                cx,
-            );
+            self.command_exchange(step, ExchangeCommand::Reduce { worker, token, partition, holders: holders.clone() }, cx);
         }
         (token, owners)
     }

@@ -7,6 +7,7 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use sheaf_runtime::memory::Grant;
+use tokio::sync::Notify;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -30,7 +31,10 @@ impl SplitPartial {
 
 /// The partials of the latest step of one stage.
 #[derive(Default)]
-pub(crate) struct HeldPartials(Mutex<StepPartials>);
+pub(crate) struct HeldPartials {
+    latest: Mutex<StepPartials>,
+    changed: Notify,
+}
 
 #[derive(Default)]
 struct StepPartials {
@@ -43,9 +47,10 @@ struct StepPartials {
 impl HeldPartials {
     /// Drops the partials of all earlier steps.
     pub(crate) fn advance_to(&self, step: u64) {
-        let mut held = lock(&self.0);
+        let mut held = lock(&self.latest);
         if held.step < step {
             *held = StepPartials { step, ..StepPartials::default() };
+            self.changed.notify_waiters();
         }
     }
 
@@ -53,19 +58,29 @@ impl HeldPartials {
     pub(crate) fn insert(&self, step: u64, partial: SplitPartial, cache: &ShardCache) {
         // This is not a grant for work under way. Other work would wait for that, and the step may need such work to end.
         let grant = cache.make_room(partial.pieces.iter().flatten().map(|piece| piece.len() as u64).sum());
-        let mut held = lock(&self.0);
+        let mut held = lock(&self.latest);
         if held.step == step {
             held.pieces.insert((partial.shards.start, partial.shards.end), partial.pieces);
             held.grants.extend(grant);
+            self.changed.notify_waiters();
         }
     }
 
-    /// Returns one partition of the partial of a range, or `None` if that partition is empty.
-    pub(super) fn find_piece(&self, step: u64, shards: &Range<u32>, partition: u32) -> Result<Option<Bytes>, Status> {
-        let held = lock(&self.0);
-        let pieces = held.pieces.get(&(shards.start, shards.end)).filter(|_| held.step == step);
-        let pieces =
-            pieces.ok_or_else(|| Status::not_found(format!("it holds no partial of shards {shards:?} for step {step}")))?;
-        Ok(pieces.get(partition as usize).cloned().flatten())
+    /// Returns one partition of the partial of a range, or `None` if that partition is empty. Owners ask while the partial is
+    /// still being computed, so this waits for it. If it never comes, the coordinator moves on and the owner drops its request.
+    pub(super) async fn wait_for_piece(&self, step: u64, shards: &Range<u32>, partition: u32) -> Result<Option<Bytes>, Status> {
+        loop {
+            let changed = self.changed.notified();
+            {
+                let held = lock(&self.latest);
+                if held.step > step {
+                    return Err(Status::not_found(format!("it no longer holds the partials of step {step}")));
+                }
+                if let Some(pieces) = held.pieces.get(&(shards.start, shards.end)).filter(|_| held.step == step) {
+                    return Ok(pieces.get(partition as usize).cloned().flatten());
+                }
+            }
+            changed.await;
+        }
     }
 }

@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
+use sheaf_learn::algorithm::Exchange;
 use sheaf_learn::program::reduce_scatter::ErasedOwnerCache;
 use sheaf_learn::shared_merger::SharedMerger;
+use sheaf_learn::tree::cover;
 use sheaf_proto::v1;
 use sheaf_records::fault::Fault;
 use sheaf_runtime::memory::Grant;
@@ -19,7 +21,7 @@ use crate::stage::{Bench, retryable};
 use crate::steps::Steps;
 
 /// The number of holders that an owner reads from at once.
-const CONCURRENT_HOLDERS: usize = 16;
+const CONCURRENT_HOLDERS: usize = 64;
 /// Pieces up to this size are merged where they arrive, because a change of threads would take longer.
 const INLINE_MERGE_BYTES: usize = 16 << 10;
 /// The number of steps after which the cache of an unused partition is dropped. The partition has probably moved.
@@ -73,7 +75,7 @@ impl WorkerExchange {
         // Each owner starts with the holders after itself, so that not all of them read from the same worker at once.
         let (before, after) = order.holders.split_at(order.holders.partition_point(|holder| holder.worker < self.worker));
         let merges = after.iter().chain(before).map(|holder| async {
-            let pieces = self.fetch_pieces(order, holder, held).await;
+            let pieces = self.fetch_pieces(order, holder.worker, list_partials(holder, &steps), held).await;
             let pieces =
                 pieces.map_err(|status| retryable(&format!("read from worker {}: {}", holder.worker, status.message())))?;
             let is_small =
@@ -103,22 +105,23 @@ impl WorkerExchange {
         run_on_pool(bench, reduce).await
     }
 
-    /// Returns this owner's piece of each accepted partial of one holder.
+    /// Returns this owner's piece of the partials of one holder, as soon as the holder has computed them.
     async fn fetch_pieces(
         &self,
         order: &v1::Reduce,
-        holder: &v1::PartialHolder,
+        holder: u64,
+        ranges: Vec<Range<u32>>,
         held: &HeldPartials,
     ) -> Result<Vec<(Range<u32>, Option<Bytes>)>, Status> {
-        let ranges = holder.ranges.iter().map(|range| range.start..range.end);
-        if holder.worker == self.worker {
-            return ranges
-                .map(|range| held.find_piece(order.step, &range, order.partition).map(|piece| (range, piece)))
-                .collect();
-        }
         let (stage, step, partition) = (order.stage.clone(), order.step, order.partition);
-        let request = v1::FetchPartialsRequest { stage, step, partition, ranges: holder.ranges.clone() };
-        let mut batches = self.peers.connect(holder.worker).await?.fetch_partials(request).await?.into_inner();
+        if holder == self.worker {
+            let pieces =
+                futures::future::try_join_all(ranges.iter().map(|range| held.wait_for_piece(step, range, partition))).await?;
+            return Ok(ranges.into_iter().zip(pieces).collect());
+        }
+        let wanted = ranges.iter().map(|range| v1::ShardRange { start: range.start, end: range.end }).collect();
+        let request = v1::FetchPartialsRequest { stage, step, partition, ranges: wanted };
+        let mut batches = self.peers.connect(holder).await?.fetch_partials(request).await?.into_inner();
         let (mut pieces, mut unfinished) = (Vec::new(), BytesMut::new());
         while let Some(batch) = batches.message().await? {
             for value in batch.values {
@@ -133,10 +136,19 @@ impl WorkerExchange {
                 }
             }
         }
-        if pieces.len() != holder.ranges.len() {
-            return Err(Status::data_loss(format!("it sent {} of {} partials", pieces.len(), holder.ranges.len())));
+        if pieces.len() != ranges.len() {
+            return Err(Status::data_loss(format!("it sent {} of {} partials", pieces.len(), ranges.len())));
         }
-        Ok(ranges.zip(pieces).collect())
+        Ok(ranges.into_iter().zip(pieces).collect())
+    }
+}
+
+/// Returns the shards of each partial of a holder: one integer sum per range, or the blocks of the reduction tree that cover it.
+fn list_partials(holder: &v1::PartialHolder, steps: &Steps) -> Vec<Range<u32>> {
+    let (ranges, shards) = (holder.ranges.iter().map(|range| range.start..range.end), steps.count_shards());
+    match steps.program().exchange() {
+        Exchange::Sum => ranges.collect(),
+        Exchange::Tree => ranges.flat_map(|range| cover(range, shards)).map(|block| block.range(shards)).collect(),
     }
 }
 

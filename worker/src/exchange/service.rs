@@ -49,7 +49,7 @@ impl PeerService for ExchangeService {
         let held = held.ok_or_else(|| Status::not_found(format!("it has closed stage {stage}")))?;
         let mut values = Vec::with_capacity(ranges.len());
         for range in ranges {
-            let piece = held.find_piece(step, &(range.start..range.end), partition)?;
+            let piece = held.wait_for_piece(step, &(range.start..range.end), partition).await?;
             values.push(BlockValue { present: piece.is_some(), value: piece.unwrap_or_default(), ..BlockValue::default() });
         }
         self.metrics.sent_to_peer(values.iter().map(|value| value.value.len()).sum());
