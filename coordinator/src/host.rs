@@ -214,10 +214,7 @@ impl Thread {
             (Some(results), Some(exchanger)) => {
                 exchanger.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>())?
             }
-            _ => match self.merger.take_total()? {
-                Some(MergedValue::Partial(total)) => program.update(state, Some(total))?,
-                _ => program.update(state, None)?,
-            },
+            _ => self.merger.update(program.as_ref(), state)?,
         };
         let report = program.report(state)?;
         self.step += 1;

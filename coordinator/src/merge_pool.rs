@@ -57,6 +57,11 @@ impl MergePool {
         Some(QueueTicket { _permit: Arc::new(permit) })
     }
 
+    /// Runs work on the pool, so that it can spread over the pool's threads, and waits for its result.
+    pub(crate) fn install<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        self.threads.install(work)
+    }
+
     pub(crate) fn spawn(&self, work: impl FnOnce() + Send + 'static) {
         self.threads.spawn(work);
     }

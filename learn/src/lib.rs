@@ -21,6 +21,7 @@ pub mod model;
 pub mod murmur3;
 pub mod networks;
 pub mod optimizer;
+mod parallel;
 pub mod parameter;
 pub mod params;
 pub mod philox;

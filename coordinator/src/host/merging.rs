@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use sheaf_learn::algorithm::Exchange;
-use sheaf_learn::program::{Partial, Program};
+use sheaf_learn::algorithm::{Exchange, Progress};
+use sheaf_learn::program::{Partial, Program, State};
 use sheaf_learn::shared_merger::SharedMerger;
 use sheaf_records::fault::Fault;
 use sheaf_records::work::merge_outputs;
@@ -52,6 +52,14 @@ impl StepMerger {
             }
         });
         Ok(())
+    }
+
+    /// Updates the state with the total. After large integer sums this runs on the pool, where trees search splits in parallel.
+    pub fn update(&mut self, program: &dyn Program, state: &mut State) -> Result<Progress, Fault> {
+        let is_large = !self.running.is_empty() && program.exchange() == Exchange::Sum;
+        let total = if let Some(MergedValue::Partial(total)) = self.take_total()? { Some(total) } else { None };
+        let update = || program.update(state, total);
+        Ok(if is_large { self.pool.install(update) } else { update() }?)
     }
 
     /// Waits for the background merges and returns the total.

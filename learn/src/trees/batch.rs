@@ -218,7 +218,8 @@ impl Batch {
             return Err(wrong());
         }
         let mut histograms = histograms.into_iter();
-        for (tree, &count) in self.trees.iter_mut().zip(&asked) {
+        let (mut questions, mut trees) = (Vec::new(), Vec::new());
+        for (index, (tree, &count)) in self.trees.iter().zip(&asked).enumerate() {
             for at in 0..count as usize {
                 let question = tree.question(at);
                 let needed = owner.needs(&question).len() * rules.settings.together;
@@ -226,11 +227,15 @@ impl Batch {
                 if own.len() != needed {
                     return Err(wrong());
                 }
-                tree.hear(owner.answer(rules, &question, own));
+                questions.push((question, own));
+                trees.push(index);
             }
         }
         if histograms.next().is_some() {
             return Err(wrong());
+        }
+        for (index, answers) in trees.into_iter().zip(owner.answer_all(rules, questions)) {
+            self.trees[index].hear(answers);
         }
         self.close(limits, rules, asked);
         Ok(())

@@ -7,6 +7,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::{Algorithm, LearnError, Progress};
+use crate::parallel::map_in_pool;
 use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, ReduceScatter, repeat_task, slice_evenly};
 
 use super::batch::Batch;
@@ -14,7 +15,7 @@ use super::bins::FeatureBins;
 use super::boosting::{Boosting, Chapter, State};
 use super::few;
 use super::histogram::Histogram;
-use super::partial::{LeafSum, Partial};
+use super::partial::{LeafSum, Partial, is_worth_threads};
 use super::ranges::{Answer, Owner, Question, Rules};
 use super::remote::{NodePlacement, slice_features};
 
@@ -126,15 +127,16 @@ impl ReduceScatter for Boosting {
                 let mut pieces = vec![Vec::new(); count];
                 let placements =
                     routing.nodes.iter().flat_map(|placement| std::iter::repeat_n(*placement, self.settings.together));
-                for (mut histogram, placement) in histograms.into_iter().zip(placements) {
+                let is_large = is_worth_threads(&histograms);
+                let cut = |(mut histogram, placement): (Histogram, NodePlacement)| {
                     if let NodePlacement::Whole(partition) = placement {
-                        pieces[partition as usize].push(histogram);
-                        continue;
+                        return (partition as usize, vec![histogram]);
                     }
                     histogram.settle();
-                    for (piece, slice) in pieces.iter_mut().zip(slice_features(histogram.features(), routing.partitions)) {
-                        piece.push(histogram.slice(slice));
-                    }
+                    (0, slice_features(histogram.features(), routing.partitions).map(|slice| histogram.slice(slice)).collect())
+                };
+                for (first, slices) in map_in_pool(histograms.into_iter().zip(placements).collect(), is_large, cut) {
+                    pieces[first..].iter_mut().zip(slices).for_each(|(piece, slice)| piece.push(slice));
                 }
                 pieces.into_iter().map(|own| (!own.is_empty()).then_some(Partial::Level(own))).collect()
             }
@@ -236,7 +238,8 @@ impl Boosting {
         let in_range = cache.iter_mut().filter(|((first, _), _)| range.contains(first));
         in_range.for_each(|(_, owner)| owner.retain(&keep));
         let mut histograms = histograms.into_iter();
-        let mut results = Vec::with_capacity(questions.len());
+        // The questions about the slice and those about whole nodes, each with the tree and the placement of its answers.
+        let mut groups = BTreeMap::<(usize, usize), (Vec<_>, Vec<_>)>::new();
         for RoutedQuestion { question, placement, nodes } in questions {
             let features = if placement == NodePlacement::ByFeature { &slice } else { &range };
             let owner = cache.entry((features.start, features.end)).or_insert_with(|| Owner::new(features.clone()));
@@ -247,7 +250,15 @@ impl Boosting {
             if own.len() != nodes * self.settings.together || own.iter().any(|histogram| histogram.features() != features.len()) {
                 return Err(LearnError::Data("an owner received the histograms of other nodes than it was asked about".into()));
             }
-            results.push(OwnerAnswers { tree: question.tree, placement, answers: owner.answer(rules, &question, own) });
+            let (labels, questions) = groups.entry((features.start, features.end)).or_default();
+            labels.push((question.tree, placement));
+            questions.push((question, own));
+        }
+        let mut results = Vec::new();
+        for (features, owner) in cache.iter_mut() {
+            let Some((labels, questions)) = groups.remove(features) else { continue };
+            let answers = labels.into_iter().zip(owner.answer_all(rules, questions));
+            results.extend(answers.map(|((tree, placement), answers)| OwnerAnswers { tree, placement, answers }));
         }
         Ok(TreeResult::Splits(results))
     }

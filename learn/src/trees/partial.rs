@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::{Merge, keep_least};
+use crate::parallel::map_in_pool;
 
 use super::exact::ExactSum;
 use super::histogram::Histogram;
@@ -21,7 +22,7 @@ pub enum Partial {
     /// Extent of the gradients, and losses.
     Slopes(Extent),
     /// Histograms of nodes, tree after tree.
-    Level(Vec<Histogram>),
+    Level(#[serde(with = "super::wire::list")] Vec<Histogram>),
     /// Exact sums of leaves, tree after tree.
     Leaves(Vec<LeafSum>),
     /// Weights of residuals, a leaf each.
@@ -109,7 +110,8 @@ impl Merge for Extent {
 impl Merge for Partial {
     fn settle(&mut self) {
         if let Partial::Level(histograms) = self {
-            histograms.iter_mut().for_each(Histogram::settle);
+            let is_large = is_worth_threads(histograms);
+            map_in_pool(histograms.iter_mut().collect(), is_large, Histogram::settle);
         }
     }
 
@@ -124,7 +126,8 @@ impl Merge for Partial {
             }
             (Partial::Slopes(a), Partial::Slopes(b)) if a.is_like(&b) => a.merge(b),
             (Partial::Level(a), Partial::Level(b)) if features(a) == features(&b) => {
-                a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
+                let is_large = is_worth_threads(&b);
+                map_in_pool(a.iter_mut().zip(b).collect(), is_large, |(a, b)| a.merge(b));
             }
             (Partial::Leaves(a), Partial::Leaves(b)) if a.len() == b.len() => {
                 for (a, b) in a.iter_mut().zip(b) {
@@ -140,6 +143,13 @@ impl Merge for Partial {
             _ => *self = Partial::Fault("partials of two different steps met".into()),
         }
     }
+}
+
+/// Returns whether one pass over the cells of these histograms takes longer than waking another thread.
+pub(super) fn is_worth_threads(histograms: &[Histogram]) -> bool {
+    const MIN_CELLS: u64 = 16 << 10;
+    let cells = |histogram: &Histogram| histogram.features() as u64 * histogram.rows().min(super::CELLS as u64);
+    histograms.iter().map(cells).sum::<u64>() >= MIN_CELLS
 }
 
 fn features(histograms: &[Histogram]) -> Vec<usize> {

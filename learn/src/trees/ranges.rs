@@ -8,6 +8,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::kernels::Level;
+use crate::parallel::map_in_pool;
 use crate::philox::Stream;
 
 use super::bins::Bins;
@@ -156,6 +157,26 @@ impl Owner {
             _ => {}
         }
         question.nodes.iter().zip(rows).map(|(open, rows)| self.search(rules, question, open, rows)).collect()
+    }
+
+    /// Answers the questions of one step in parallel, each with its histograms. Their parents are all different.
+    pub(super) fn answer_all(&mut self, rules: Rules<'_>, questions: Vec<(Question, Vec<Histogram>)>) -> Vec<Vec<Answer>> {
+        const MIN_FEATURES: usize = 32;
+        let is_large = questions.len() * self.range.len() >= MIN_FEATURES;
+        // Each question works on an owner of its own, which has only the sums of its parent.
+        let detach = |(question, histograms): (Question, Vec<Histogram>)| {
+            let parent = question.parent.and_then(|parent| self.sums.remove_entry(&(question.tree, parent.node)));
+            (Self { range: self.range.clone(), sums: parent.into_iter().collect() }, question, histograms)
+        };
+        let answered = map_in_pool(questions.into_iter().map(detach).collect(), is_large, |(mut owner, question, histograms)| {
+            let answers = owner.answer(rules, &question, histograms);
+            (owner.sums, answers)
+        });
+        let attach = |(sums, answers): (BTreeMap<(u32, u32), Sums>, Vec<Answer>)| {
+            self.sums.extend(sums);
+            answers
+        };
+        answered.into_iter().map(attach).collect()
     }
 
     /// The same of a tree that tells classes apart: a histogram a node and class.

@@ -18,6 +18,7 @@ const GROUP: usize = 64;
 const HEAD: usize = 14;
 /// Most bytes of a cell.
 const MOST: usize = 16;
+const DAMAGED: &str = "a histogram is cut short or damaged";
 
 impl PartialEq for Histogram {
     fn eq(&self, other: &Self) -> bool {
@@ -31,17 +32,49 @@ impl PartialEq for Histogram {
 
 impl Serialize for Histogram {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if let Some(few) = self.few() {
-            let mut out = head(self, [0; 2]);
-            few.write(&mut out);
-            return serializer.serialize_bytes(&out);
+        serializer.serialize_bytes(&encode_histogram(self))
+    }
+}
+
+fn encode_histogram(histogram: &Histogram) -> Vec<u8> {
+    if let Some(few) = histogram.few() {
+        let mut out = head(histogram, [0; 2]);
+        few.write(&mut out);
+        return out;
+    }
+    let settled = histogram.settled();
+    match settled.words() {
+        Some(words) => write(&settled, words),
+        None => write(&settled, &(0..settled.features()).flat_map(|j| settled.feature(j)).collect::<Vec<Pair>>()),
+    }
+}
+
+/// Encodes and decodes a list of histograms in parallel. The bytes are those of a sequence of single histograms.
+pub(super) mod list {
+    use super::{DAMAGED, Deserialize, Deserializer, Error as _, Histogram, Serialize, Serializer, encode_histogram, read};
+    use crate::parallel::map_in_pool;
+    use crate::trees::partial::is_worth_threads;
+
+    /// The encoded size from which decoding is spread over threads.
+    const MIN_BYTES: usize = 64 << 10;
+
+    struct EncodedHistogram(Vec<u8>);
+
+    impl Serialize for EncodedHistogram {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.serialize_bytes(&self.0)
         }
-        let settled = self.settled();
-        let out = match settled.words() {
-            Some(words) => write(&settled, words),
-            None => write(&settled, &(0..settled.features()).flat_map(|j| settled.feature(j)).collect::<Vec<Pair>>()),
-        };
-        serializer.serialize_bytes(&out)
+    }
+
+    pub fn serialize<S: Serializer>(histograms: &[Histogram], serializer: S) -> Result<S::Ok, S::Error> {
+        let encode = |histogram| EncodedHistogram(encode_histogram(histogram));
+        map_in_pool(histograms.iter().collect(), is_worth_threads(histograms), encode).serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Histogram>, D::Error> {
+        let encoded = Vec::<&'de [u8]>::deserialize(deserializer)?;
+        let is_large = encoded.iter().map(|bytes| bytes.len()).sum::<usize>() >= MIN_BYTES;
+        map_in_pool(encoded, is_large, read).into_iter().collect::<Option<_>>().ok_or_else(|| D::Error::custom(DAMAGED))
     }
 }
 
@@ -56,7 +89,7 @@ impl<'de> Deserialize<'de> for Histogram {
             }
 
             fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Histogram, E> {
-                read(bytes).ok_or_else(|| E::custom("a histogram is cut short or damaged"))
+                read(bytes).ok_or_else(|| E::custom(DAMAGED))
             }
         }
         deserializer.deserialize_bytes(Bytes)
