@@ -5,6 +5,7 @@
 mod column;
 mod distinct;
 mod draw;
+mod exchange;
 mod summary;
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use super::{PerColumn, PerSegment, Runs, SinglePass, names, params};
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
 use crate::drift::Spread;
 use crate::kernels::Level;
+use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{EncodedShard, Segment};
 
@@ -166,6 +168,27 @@ impl Profile {
     fn group(&self, first: u32) -> std::ops::Range<usize> {
         first as usize..self.names.len().min(first as usize + COLUMNS)
     }
+
+    /// Describes some columns from their merged parts and their moments over the training rows.
+    fn describe_columns(
+        &self,
+        columns: std::ops::Range<usize>,
+        parts: PerColumn<Part>,
+        moments: &[Option<Moments>],
+    ) -> Vec<ColumnProfile> {
+        let (most, edges) = (most_listed(self.names.len()), self.draw.edges_of(self.names.len()));
+        let describe = |(at, (name, part)): (usize, (&String, Option<Part>))| {
+            Some(described(name, part?, moments.get(at).and_then(Option::as_ref), most, edges))
+        };
+        self.names[columns].iter().zip(parts).enumerate().filter_map(describe).collect()
+    }
+
+    /// Moves on to the next group of columns.
+    fn finish_group(&self, state: &mut State) -> Progress {
+        let end = self.group(state.next).end;
+        state.next = end as u32;
+        if end < self.names.len() { Progress::Continue } else { Progress::Done }
+    }
 }
 
 impl Algorithm for Profile {
@@ -178,6 +201,10 @@ impl Algorithm for Profile {
 
     fn start(&self) -> Result<State, LearnError> {
         Ok(State { moments: PerSegment::default(), columns: Vec::new(), next: 0 })
+    }
+
+    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+        Some(self)
     }
 
     fn message(&self, state: &State) -> u32 {
@@ -198,17 +225,10 @@ impl Algorithm for Profile {
         let group = self.group(state.next);
         if let Some(Partial { moments, columns }) = total {
             state.moments.merge(moments.unwrap_or_default());
-            let train = state.moments[Segment::Train as usize].as_ref();
-            let most = most_listed(self.names.len());
-            for (at, part) in group.clone().zip(columns) {
-                let moments = train.and_then(|moments| moments.get(at)?.as_ref());
-                state.columns.extend(
-                    part.map(|part| described(&self.names[at], part, moments, most, self.draw.edges_of(self.names.len()))),
-                );
-            }
+            let training = exchange::select_training_moments(&state.moments, &group).unwrap_or_default();
+            state.columns.extend(self.describe_columns(group, columns, &training));
         }
-        state.next = group.end as u32;
-        Ok(if group.end < self.names.len() { Progress::Continue } else { Progress::Done })
+        Ok(self.finish_group(state))
     }
 
     fn finish(&self, state: State) -> Result<ProfileOutput, LearnError> {

@@ -1,0 +1,105 @@
+//! Reduce-scatter for the profile. Each owner describes some columns, so the sampled rows do not reach the coordinator.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ColumnProfile, Partial, Profile, SAMPLE, State};
+use crate::algorithm::{LearnError, Merge as _, Progress};
+use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, ReduceScatter, slice_evenly};
+use crate::shard::Segment;
+use crate::statistics::moments::Moments;
+use crate::statistics::{PerColumn, PerSegment};
+
+/// The approximate encoded size of one sampled value.
+const VALUE_BYTES: u64 = 10;
+/// The approximate size of the sketches that one worker sends for one column.
+const SKETCH_BYTES: u64 = 2 << 10;
+
+/// The columns of one owner.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ColumnsRequest {
+    columns: Range<usize>,
+    /// Their moments over the training rows. The first step has none yet, and its partials bring them.
+    moments: Option<PerColumn<Moments>>,
+}
+
+/// The result of one owner.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ColumnsResult {
+    /// In the first step, the moments of the columns that this owner merged.
+    moments: PerSegment<PerColumn<Moments>>,
+    /// A list of [`ColumnProfile`] as JSON, since its optional fields need a self-describing format.
+    profiles: String,
+}
+
+impl ReduceScatter for Profile {
+    /// The columns of each partition.
+    type Routing = Vec<Range<usize>>;
+    type Request = ColumnsRequest;
+    type OwnerCache = ();
+    type Reduced = ColumnsResult;
+
+    fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<ExchangePlan<Self::Routing, ColumnsRequest>> {
+        let group = self.group(state.next);
+        let column_bytes = self.draw.rows.min(SAMPLE) * VALUE_BYTES + u64::from(offer.workers) * SKETCH_BYTES;
+        if group.is_empty() || !offer.is_worthwhile(group.len() as u64 * column_bytes) {
+            return None;
+        }
+        let count = group.len().min(offer.workers as usize);
+        let slices = (0..count).map(|index| slice_evenly(group.len(), count, index));
+        let routing: Self::Routing = slices.map(|slice| group.start + slice.start..group.start + slice.end).collect();
+        let create_task = |columns: &Range<usize>| {
+            let request = ColumnsRequest { columns: columns.clone(), moments: select_training_moments(&state.moments, columns) };
+            Some(OwnerTask { request, needs_partials: true })
+        };
+        Some(ExchangePlan { tasks: routing.iter().map(create_task).collect(), routing })
+    }
+
+    fn split(&self, routing: &Self::Routing, partial: Partial) -> Vec<Option<Partial>> {
+        // The first step has the moments of all columns. Those of later groups are dealt out in turn.
+        let find_owner = |column: usize| routing.iter().position(|own| own.contains(&column)).unwrap_or(column % routing.len());
+        let owners: Vec<usize> = (0..self.names.len()).map(find_owner).collect();
+        let mut parts = partial.columns.into_iter();
+        let cut = |(partition, columns): (usize, &Range<usize>)| {
+            let keep_own = |all: &PerColumn<Moments>| -> PerColumn<Moments> {
+                all.iter().zip(&owners).map(|(moments, owner)| moments.filter(|_| *owner == partition)).collect()
+            };
+            let moments = partial.moments.as_ref().map(|segments| segments.each_ref().map(|all| all.as_ref().map(keep_own)));
+            Some(Partial { moments, columns: parts.by_ref().take(columns.len()).collect() })
+        };
+        routing.iter().enumerate().map(cut).collect()
+    }
+
+    fn reduce(
+        &self,
+        request: ColumnsRequest,
+        _: &[()],
+        total: Option<Partial>,
+        (): &mut (),
+    ) -> Result<ColumnsResult, LearnError> {
+        let (moments, parts) = total.map(|total| (total.moments.unwrap_or_default(), total.columns)).unwrap_or_default();
+        let training = request.moments.or_else(|| select_training_moments(&moments, &request.columns));
+        let profiles = self.describe_columns(request.columns, parts, &training.unwrap_or_default());
+        let profiles =
+            serde_json::to_string(&profiles).map_err(|error| LearnError::Data(format!("encode a profile: {error}")))?;
+        Ok(ColumnsResult { moments, profiles })
+    }
+
+    fn gather(&self, state: &mut State, results: Vec<Option<ColumnsResult>>) -> Result<Progress, LearnError> {
+        for ColumnsResult { moments, profiles } in results.into_iter().flatten() {
+            state.moments.merge(moments);
+            let profiles = serde_json::from_str::<Vec<ColumnProfile>>(&profiles);
+            state.columns.extend(profiles.map_err(|error| LearnError::Data(format!("decode a profile: {error}")))?);
+        }
+        Ok(self.finish_group(state))
+    }
+}
+
+/// Returns the moments of some columns over the training rows.
+pub(super) fn select_training_moments(
+    moments: &PerSegment<PerColumn<Moments>>,
+    columns: &Range<usize>,
+) -> Option<PerColumn<Moments>> {
+    Some(moments[Segment::Train as usize].as_ref()?.get(columns.clone())?.to_vec())
+}
