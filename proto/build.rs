@@ -13,6 +13,8 @@ const LARGE: &[&str] = &[
     ".sheaf.v1.FetchMessageResponse.message",
     ".sheaf.v1.Reduce.request",
     ".sheaf.v1.RelayPieceResponse.piece",
+    ".sheaf.v1.SchemaTask.task",
+    ".sheaf.v1.SchemaTaskResult.output",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -102,6 +102,7 @@ impl Embedded {
             duty: Default::default(),
         };
         let coordinator = Coordinator::start(coordinator).await?;
+        coordinator.expect_workers(options.workers as usize);
         let (give_up, given_up) = watch::channel(None);
         let starter = Starter {
             coordinator: coordinator.address,

@@ -13,6 +13,7 @@ use sheaf_runtime::metrics::{By, Count, Exposition, Level, Seconds, Spans};
 use crate::account::StepTotals;
 use crate::board::Counts;
 use crate::duty::DutyMetrics;
+use crate::service::schema_pool::SchemaMetrics;
 
 /// Why a worker is gone.
 const LOSSES: &[&str] = &["stream", "silent", "drained"];
@@ -47,6 +48,7 @@ struct Inner {
     submitted: Mutex<BTreeMap<JobId, Millis>>,
     queries: Counts,
     duty: DutyMetrics,
+    schemas: SchemaMetrics,
     events: Count,
     decision: Spans,
     commands: By<Count>,
@@ -102,6 +104,7 @@ impl Metrics {
             submitted: Mutex::default(),
             queries: Counts::new(&mut e),
             duty: DutyMetrics::new(&mut e),
+            schemas: SchemaMetrics::new(&mut e),
             events: e.count("engine_events", "Events that the engine handled"),
             decision: e.spans("engine_decision_seconds", "Time of the engine for one event"),
             commands: e.counts("engine_commands", "What the engine wanted done", "command", COMMANDS),
@@ -147,6 +150,11 @@ impl Metrics {
     /// What is counted of triggers, alerts and models at work.
     pub fn duty(&self) -> &DutyMetrics {
         &self.inner.duty
+    }
+
+    /// Returns the metrics of schema inference.
+    pub(crate) fn schemas(&self) -> SchemaMetrics {
+        self.inner.schemas.clone()
     }
 
     /// What is counted of queries.

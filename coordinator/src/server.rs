@@ -49,6 +49,7 @@ use crate::merge_pool::MergePool;
 use crate::metrics::Metrics;
 use crate::service::nodes::Nodes;
 use crate::service::pieces::Pieces;
+use crate::service::schema_pool::SchemaPool;
 use crate::service::triggers::TriggerDesk;
 use crate::{driver, joblog, service};
 
@@ -104,6 +105,7 @@ pub struct Coordinator {
     health: Health,
     _admin: Option<Admin>,
     context: Context,
+    schema_pool: Arc<SchemaPool>,
     stop: oneshot::Sender<()>,
     failure: watch::Receiver<Option<String>>,
     server: JoinHandle<()>,
@@ -136,6 +138,8 @@ impl Coordinator {
         let metrics = Metrics::new();
         let written = metrics.clone();
         log.observe_writes(move |took| written.log_written(took));
+        let schema_pool = Arc::new(SchemaPool::new(metrics.schemas()));
+        let stores = stores.with_schema_workers(schema_pool.clone());
         let documents = Documents::new(stores.clone(), &options.store);
         let registry = Registry::new(stores.clone(), &options.store);
         let base = options.store.clone();
@@ -176,8 +180,8 @@ impl Coordinator {
         health.serving().await;
         let states = (health.clone(), health_service);
         let (fail, failure) = watch::channel(None);
-        let serving =
-            serve(context.clone(), (nodes, TriggerDesk(triggers)), door, accept(listener, tls), states, stopped, running);
+        let services = (nodes, TriggerDesk(triggers), Arc::clone(&schema_pool));
+        let serving = serve(context.clone(), services, door, accept(listener, tls), states, stopped, running);
         let server = tokio::spawn(async move {
             if let Err(reason) = serving.await {
                 error!(reason, "the coordinator cannot go on");
@@ -185,7 +189,24 @@ impl Coordinator {
             }
         });
         let admin_address = admin.as_ref().map(|admin| admin.address);
-        Ok(Self { address, admin: admin_address, health, _admin: admin, context, stop, failure, server, tasks, _raft: raft })
+        Ok(Self {
+            address,
+            admin: admin_address,
+            health,
+            _admin: admin,
+            context,
+            schema_pool,
+            stop,
+            failure,
+            server,
+            tasks,
+            _raft: raft,
+        })
+    }
+
+    /// Announces workers that are being started. Schema inference of large inputs waits briefly for them to connect.
+    pub fn expect_workers(&self, count: usize) {
+        self.schema_pool.expect_workers(count);
     }
 
     /// Resolves with the reason when the coordinator cannot go on by itself, as with a full disk under its
@@ -276,7 +297,7 @@ async fn lead(
 /// Serves until it is told to stop, or until the coordinator cannot go on: then the error says why.
 async fn serve(
     context: Context,
-    (nodes, triggers): (Nodes, TriggerDesk),
+    (nodes, triggers, schema_pool): (Nodes, TriggerDesk, Arc<SchemaPool>),
     door: Door,
     connections: ReceiverStream<Result<Connection, Infallible>>,
     (health, health_service): (Health, HealthServer<impl HealthService>),
@@ -285,10 +306,10 @@ async fn serve(
 ) -> Result<(), String> {
     let kernels = sheaf_learn::kernels::self_test();
     let (fatal, closing) = (context.log.fatal(), context.closing.clone());
-    let workers =
-        WorkerServiceServer::new(service::workers::Workers { context: context.clone(), kernels, pieces: Pieces::default() })
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let workers = service::workers::Workers { context: context.clone(), kernels, pieces: Pieces::default(), schema_pool };
+    let workers = WorkerServiceServer::new(workers)
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let tasks = context.queries.routes();
     let queries = QueryServiceServer::new(service::queries::Queries::new(context.clone()))
         .max_decoding_message_size(MAX_MESSAGE_BYTES)

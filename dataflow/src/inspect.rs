@@ -1,6 +1,8 @@
 //! A look at a table as jobs would read it: its columns, files and sizes, and its first rows. Nothing is planned and
 //! no cluster is asked; delimited text is read once as a whole, since its types depend on all of it.
 
+pub mod schema_tasks;
+
 use datafusion::common::Column;
 use datafusion::execution::SessionStateBuilder;
 use datafusion::logical_expr::Expr;

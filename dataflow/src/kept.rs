@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::Serialize;
+use sha2::{Digest, Sha256};
 
 use crate::pin::PinnedFile;
 
@@ -37,9 +38,10 @@ impl<T> Kept<T> {
     }
 }
 
-/// Names files and a question about them.
-pub(crate) fn key(files: &[PinnedFile], question: &impl Serialize) -> Option<String> {
-    files.iter().all(|file| file.etag.is_some()).then(|| serde_json::to_string(&(files, question)).ok()).flatten()
+/// Returns a digest of the files and the options of a pass, or `None` if a file has no ETag.
+pub(crate) fn key(files: &[PinnedFile], options: &impl Serialize) -> Option<String> {
+    let encoded = files.iter().all(|file| file.etag.is_some()).then(|| serde_json::to_vec(&(files, options)).ok())??;
+    Some(Sha256::digest(encoded).iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! SQL sees them.
 
 mod footer;
+mod footer_task;
 mod summary;
 
 use std::collections::HashSet;
@@ -28,6 +29,7 @@ use crate::rowwise::{BATCH_ROWS, cast_strict};
 use crate::stores::Stores;
 use crate::types;
 pub(crate) use footer::EncodedFooter;
+pub(crate) use footer_task::FooterTask;
 pub(crate) use summary::FooterSummary;
 
 /// Most rows of a file, far above any real one: so many files as can be numbered add up to no overflow.

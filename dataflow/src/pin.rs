@@ -23,7 +23,7 @@ use crate::stores::{Stores, is_remote};
 use crate::text::Packing;
 
 /// Bytes that are read at once where many are wanted.
-const PIECE: u64 = 4 << 20;
+pub(crate) const PIECE: u64 = 4 << 20;
 
 /// A file as it was when the job was accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -33,6 +33,7 @@ use url::Position;
 
 use crate::confine::{self, Confined};
 use crate::error::DataError;
+use crate::inspect::schema_tasks::SchemaWorkers;
 use crate::parquet_file::{EncodedFooter, FooterSummary};
 use crate::scan::pinned;
 pub use dated::Dated;
@@ -114,6 +115,8 @@ pub struct Stores {
     inner: Arc<Inner>,
     /// Bytes of pinned input read through this handle and its clones.
     read: Arc<AtomicU64>,
+    /// The workers that read large inputs for schema inference. Only a coordinator has them.
+    schema_workers: Option<Arc<dyn SchemaWorkers>>,
 }
 
 #[derive(Debug)]
@@ -161,12 +164,24 @@ impl Stores {
         Ok(Self {
             inner: Arc::new(Inner { roots, remedy: options.remedy, local, remotes, footers, summaries }),
             read: Arc::default(),
+            schema_workers: None,
         })
     }
 
     /// The same stores with a meter of their own.
     pub fn metered(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), read: Arc::default() }
+        Self { read: Arc::default(), ..self.clone() }
+    }
+
+    /// Returns these stores with workers that infer the schemas of large tables.
+    #[must_use]
+    pub fn with_schema_workers(self, workers: Arc<dyn SchemaWorkers>) -> Self {
+        Self { schema_workers: Some(workers), ..self }
+    }
+
+    /// Returns the workers that infer the schemas of large tables.
+    pub(crate) fn schema_workers(&self) -> Option<Arc<dyn SchemaWorkers>> {
+        self.schema_workers.clone()
     }
 
     /// Bytes of pinned input read through this handle and its clones since this was last asked.

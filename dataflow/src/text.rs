@@ -9,6 +9,8 @@ mod header;
 mod layout;
 mod order;
 mod packing;
+mod pass;
+mod sniff;
 mod strangers;
 pub(crate) mod value;
 
@@ -19,12 +21,12 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::error::ArrowError;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
-use rayon::prelude::*;
+use futures::{StreamExt, TryStreamExt};
 use sheaf_job::{CsvOptions, JobError};
 
 use crate::error::DataError;
+use crate::inspect::schema_tasks::TaskRunner;
 use crate::kept::{self, Kept};
 use crate::pin::PinnedFile;
 use crate::rowwise::BATCH_ROWS;
@@ -36,6 +38,9 @@ pub(crate) use guess::Guess;
 use header::{Names, names};
 pub use packing::Packing;
 pub(crate) use packing::text;
+use pass::CsvSummary;
+pub(crate) use pass::{CsvPass, TypeCheckTask, WidthTask};
+pub(crate) use sniff::{DetectedPacking, SniffTask, found_out};
 
 /// What helps where files cannot be one table.
 const APART: &str = "name each kind of file as a table of its own by a glob, and unite them in SQL";
@@ -88,57 +93,6 @@ impl Wanted {
     }
 }
 
-/// Finds out how files are packed and how their fields stand, as far as the options leave it open.
-pub(crate) async fn found_out(
-    stores: &Stores,
-    files: &mut [PinnedFile],
-    options: &CsvOptions,
-    at: &str,
-) -> Result<CsvOptions, DataError> {
-    let mut out = CsvOptions { lenient: true, ..options.clone() };
-    // Each header once, and which of them each file has.
-    let (mut delimiter, mut headers, mut header_of) = (None, Vec::<Names>::new(), Vec::new());
-    for file in files.iter_mut() {
-        let tabs = file.path.to_ascii_lowercase().split('.').any(|part| part == "tsv" || part == "tab");
-        let usual = if tabs { b'\t' } else { b',' };
-        let (mut packing, head) = packing::look(&file.open(stores)?, options, at).await?;
-        let layout = layout::layout(&head, options, usual);
-        packing.skip = layout.skip;
-        out.quote = out.quote.or(layout.quote.map(char::from));
-        let own = char::from(layout.delimiter);
-        let how = CsvOptions { delimiter: Some(own), ..out.clone() };
-        let header: Option<usize> = names(layout::after(&head.text, layout.skip), &how).ok().map(|header| {
-            let place = headers.iter().position(|known| *known == header).unwrap_or(headers.len());
-            if place == headers.len() {
-                headers.push(header);
-            }
-            place
-        });
-        header_of.push(header);
-        file.packing = (packing != Packing::default()).then_some(packing);
-        // A file without rows has nothing to say.
-        if !head.text.is_empty() && *delimiter.get_or_insert(own) != own {
-            let message = format!("fields are separated by {own:?}, in the files before by {:?}", delimiter.unwrap_or(','));
-            return Err(DataError::input(&file.location, format!("{message}; {APART}")));
-        }
-    }
-    out.delimiter = options.delimiter.or(delimiter).or(Some(','));
-    let orders = order::united(&headers, &out);
-    for (file, header) in files.iter_mut().zip(header_of) {
-        if let Some(order) = header.and_then(|header| orders[header].clone()) {
-            file.packing.get_or_insert_default().order = Some(order);
-        }
-    }
-    Ok(out)
-}
-
-/// Finds out how a file of letters that has no delimiters is packed.
-pub(crate) async fn pack(stores: &Stores, file: &mut PinnedFile) -> Result<(), DataError> {
-    let (packing, _) = packing::look(&file.open(stores)?, &CsvOptions::default(), "").await?;
-    file.packing = (packing != Packing::default()).then_some(packing);
-    Ok(())
-}
-
 /// Reads all files once: names, types of undeclared columns, number of rows.
 pub(crate) async fn scan(
     stores: &Stores,
@@ -147,13 +101,11 @@ pub(crate) async fn scan(
     wanted: &Wanted,
     at: &str,
 ) -> Result<Scan, DataError> {
-    let seen = match Seen::of(stores, &files, options).await? {
-        Pass::Whole(seen) => seen,
-        Pass::Escaped => {
-            let options = CsvOptions { escape: Some('\\'), ..options.clone() };
-            return Box::pin(scan(stores, files, &options, wanted, at)).await;
-        }
-    };
+    let seen = Seen::of(stores, &files, options).await?;
+    if seen.needs_escape {
+        let options = CsvOptions { escape: Some('\\'), ..options.clone() };
+        return Box::pin(scan(stores, files, &options, wanted, at)).await;
+    }
     let present: HashSet<&String> = seen.names.iter().collect();
     for name in wanted.declared.keys() {
         if !present.contains(name) {
@@ -192,10 +144,18 @@ async fn find_misfit(
     options: &CsvOptions,
     columns: &[ColumnSpec],
 ) -> Result<(), DataError> {
-    for file in files {
-        let mut rows = Typed::open(stores, file, options, types::schema(columns)).await?;
-        while rows.next().await?.is_some() {}
+    let key = kept::key(files, &(options, columns));
+    if CHECKED.get(key.as_deref()).is_some() {
+        return Ok(());
     }
+    let columns = Arc::new(columns.to_vec());
+    let tasks: Vec<TypeCheckTask> = files
+        .iter()
+        .map(|file| TypeCheckTask { file: file.clone(), options: options.clone(), columns: Arc::clone(&columns) })
+        .collect();
+    let mut checks = TaskRunner::for_contents(stores, files).await.run_all(tasks);
+    while checks.try_next().await?.is_some() {}
+    CHECKED.put(key, ());
     Ok(())
 }
 
@@ -212,62 +172,43 @@ struct Seen {
     /// What is said of a column whose values are others than its folder's.
     beside: Option<String>,
     warnings: Vec<String>,
-}
-
-/// How far a pass got.
-enum Pass {
-    Whole(Arc<Seen>),
-    /// Quotes stand behind backslashes, which nobody said.
-    Escaped,
+    /// Whether the pass stopped at a quote that is escaped with a backslash, which the options do not provide for.
+    needs_escape: bool,
 }
 
 /// Passes of this process.
 static SEEN: Kept<Seen> = Kept::new();
 
+/// The tables whose values were found to fit their declared types.
+static CHECKED: Kept<()> = Kept::new();
+
 impl Seen {
-    async fn of(stores: &Stores, files: &[PinnedFile], options: &CsvOptions) -> Result<Pass, DataError> {
+    async fn of(stores: &Stores, files: &[PinnedFile], options: &CsvOptions) -> Result<Arc<Self>, DataError> {
         let key = kept::key(files, options);
         if let Some(seen) = SEEN.get(key.as_deref()) {
-            return Ok(Pass::Whole(seen));
+            return Ok(seen);
         }
+        let runner = TaskRunner::for_contents(stores, files).await;
+        let mut summaries = runner.read_files(CsvPass::new(&runner, files, options).await?, files);
         let mut seen = Self::default();
-        for (i, file) in files.iter().enumerate() {
-            let mut text = Text::open(stores, file, options).await?;
-            if i == 0 {
-                seen.guesses = vec![Guess::default(); text.names.len()];
-                seen.nulls = vec![0; text.names.len()];
-                (seen.names, seen.warnings) = (text.names.clone(), std::mem::take(&mut text.warnings));
-            } else if seen.names != text.names {
-                let message = format!("the columns {} are not those of {}", text.names.join(", "), files[0].location);
-                return Err(DataError::input(&file.location, format!("{message}; {APART}")));
+        while let Some(CsvSummary { header, records }) = summaries.try_next().await? {
+            if seen.rows.is_empty() {
+                seen.guesses = vec![Guess::default(); header.names.len()];
+                seen.nulls = vec![0; header.names.len()];
+                (seen.names, seen.warnings) = (header.names, header.warnings);
+            } else if seen.names != header.names {
+                let message = format!("the columns {} are not those of {}", header.names.join(", "), files[0].location);
+                return Err(DataError::input(&files[seen.rows.len()].location, format!("{message}; {APART}")));
             }
-            seen.multiline |= text.multiline;
-            if options.lenient && seen.beside.is_none() {
-                seen.beside = layout::beside_folder(&text.pending, options, &text.names, &file.path);
+            seen.multiline |= header.multiline;
+            if seen.beside.is_none() {
+                seen.beside = header.folder_warning;
                 seen.warnings.extend(seen.beside.clone());
             }
-            if let Some(found) = blocks::survey(stores, file, options, &text.names).await? {
-                seen.take(found);
-                continue;
+            match records? {
+                Some(found) => seen.take(found),
+                None => return Ok(SEEN.put(key, Self { needs_escape: true, ..Self::default() })),
             }
-            let mut count = 0;
-            loop {
-                let read = text.next().await;
-                if text.escapes {
-                    return Ok(Pass::Escaped);
-                }
-                let Some(batch) = read? else { break };
-                count += batch.num_rows() as u64;
-                seen.empty += blocks::empty_rows(&batch);
-                let columns = (&mut seen.guesses, &mut seen.nulls, batch.columns()).into_par_iter();
-                columns.for_each(|(guess, nulls, column)| {
-                    let column = value::nulls(column, &options.null);
-                    guess.see_all(column.as_string(), options);
-                    *nulls += column.null_count() as u64;
-                });
-            }
-            seen.rows.push(count);
-            seen.multiline |= text.multiline;
         }
         if options.lenient && seen.empty > 0 {
             let first = seen.names.first().map_or("", String::as_str);
@@ -275,7 +216,7 @@ impl Seen {
             let remedy = format!("leave out what has no value there with `WHERE \"{first}\" IS NOT NULL`");
             seen.warnings.push(format!("{rows} nothing but separators, and no value in any column; {remedy}"));
         }
-        Ok(Pass::Whole(SEEN.put(key, seen)))
+        Ok(SEEN.put(key, seen))
     }
 
     /// Takes in a file that was seen.

@@ -1,5 +1,7 @@
 //! One stay in the cluster: from the hello to the end of the control stream, whoever ends it.
 
+mod schema_tasks;
+
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -65,7 +67,7 @@ pub(crate) async fn stay(options: &WorkerOptions, bench: &Bench, queries: &Queri
     tokio::select! {
         joined = join(options, bench, queries) => match joined {
             Ok(((client, data), channel, reports, commands)) => {
-                let stay = Stay { options, bench, queries, client, data, channel, reports, commands, agent: None, beat: None, part: None, leaving: None };
+                let stay = Stay { options, bench, queries, client, data, channel, reports, commands, agent: None, beat: None, part: None, inference: None, leaving: None };
                 stay.last(shutdown).await
             }
             Err(ending) => ending,
@@ -146,6 +148,8 @@ struct Stay<'a> {
     beat: Option<AbortOnDropHandle<()>>,
     /// Taking part in queries.
     part: Option<AbortOnDropHandle<()>>,
+    /// Running schema inference tasks.
+    inference: Option<AbortOnDropHandle<()>>,
     /// Leaving the query engine in order, once it has begun.
     leaving: Option<AbortOnDropHandle<()>>,
 }
@@ -233,6 +237,8 @@ impl Stay<'_> {
         self.beat = Some(AbortOnDropHandle::new(tokio::spawn(beat)));
         let part = self.queries.clone().take_part(*INSTANCE, welcome.worker, self.client.clone(), self.channel.clone());
         self.part = Some(AbortOnDropHandle::new(tokio::spawn(part)));
+        let inference = schema_tasks::serve(self.options.name.clone(), self.data.clone(), self.bench.clone());
+        self.inference = Some(AbortOnDropHandle::new(self.bench.network.spawn(inference)));
         let trust = self.options.join.trust.clone();
         self.agent = Some(Agent::new(welcome.worker, self.data.clone(), self.reports.clone(), self.bench.clone(), trust));
     }

@@ -1,6 +1,7 @@
 //! The service that workers dial.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::pieces::Pieces;
+use super::schema_pool::SchemaPool;
 use crate::context::{Context, stopping};
 use crate::event_loop::{Blocks, Input, LoopHandle, PushedValue, ValueLabel};
 use crate::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
@@ -35,6 +37,8 @@ pub struct Workers {
     pub kernels: String,
     /// Partials that are on their way.
     pub pieces: Pieces,
+    /// The workers that accept schema inference tasks.
+    pub schema_pool: Arc<SchemaPool>,
 }
 
 impl Workers {
@@ -183,6 +187,20 @@ impl WorkerService for Workers {
             () = self.context.queries.scheduler().leaving(&name) => Ok(Response::new(v1::LeaveQueriesResponse {})),
             () = self.context.closing.cancelled() => Err(stopping()),
         }
+    }
+
+    type InferSchemasStream = Pin<Box<dyn Stream<Item = Result<v1::InferSchemasResponse, Status>> + Send>>;
+
+    async fn infer_schemas(
+        &self,
+        request: Request<Streaming<v1::InferSchemasRequest>>,
+    ) -> Result<Response<Self::InferSchemasStream>, Status> {
+        self.context.accepting()?;
+        let (commands, outgoing) = mpsc::unbounded_channel();
+        Arc::clone(&self.schema_pool).accept(request.into_inner(), commands).await?;
+        let outgoing = UnboundedReceiverStream::new(outgoing);
+        let until_closing = futures::StreamExt::take_until(outgoing, self.context.closing.clone().cancelled_owned());
+        Ok(Response::new(Box::pin(until_closing)))
     }
 
     async fn push_blocks(&self, request: Request<v1::PushBlocksRequest>) -> Result<Response<v1::PushBlocksResponse>, Status> {

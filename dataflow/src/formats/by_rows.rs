@@ -45,7 +45,7 @@ async fn open_rows(
     at: &str,
 ) -> Result<OpenTable, DataError> {
     let wanted = wanted(table, at)?;
-    let found = survey(by_rows, stores, with_bytes(files), &wanted).await?;
+    let found = survey((format, by_rows), stores, with_bytes(files), &wanted).await?;
     if found.columns.is_empty() {
         return Err(JobError::at(at, format!("nothing but empty files found at {}", table.path)).into());
     }

@@ -26,6 +26,8 @@ const MAX_DEPTH: usize = 128;
 const MAX_NAME_BYTES: usize = 4096;
 /// Marks a key in the metadata of a batch's schema as the name of a field that held an object in one of the rows.
 pub(super) const OBJECT: &str = "json object";
+/// A key in the metadata of a field that has a JSON string among its values.
+pub(super) const HAS_STRINGS: &str = "json strings";
 
 pub(super) struct Json;
 
@@ -40,6 +42,20 @@ impl RowFormat for Json {
             None => Columns::default(),
         };
         Ok(Box::new(Records { file, text: Vec::new(), at: 0, ended: false, count: 0, looked: false, columns }))
+    }
+}
+
+/// Reads all columns of a range of a file. Its first record is a row even if it is the only one.
+pub(super) struct JsonRange;
+
+impl RowFormat for JsonRange {
+    fn is_text(&self) -> bool {
+        true
+    }
+
+    fn rows(&self, file: Input, _: Option<&Schema>) -> Result<Rows, String> {
+        let columns = Columns::default();
+        Ok(Box::new(Records { file, text: Vec::new(), at: 0, ended: false, count: 0, looked: true, columns }))
     }
 }
 
@@ -224,6 +240,8 @@ struct Column {
     texts: StringBuilder,
     /// Whether all its values are texts.
     quoted: bool,
+    /// Whether any of its values is a string.
+    has_strings: bool,
 }
 
 impl Columns {
@@ -245,7 +263,12 @@ impl Columns {
             return None;
         }
         self.names.insert(name.to_owned(), self.columns.len());
-        self.columns.push(Column { name: name.to_owned(), texts: StringBuilder::with_capacity(0, 0), quoted: true });
+        self.columns.push(Column {
+            name: name.to_owned(),
+            texts: StringBuilder::with_capacity(0, 0),
+            quoted: true,
+            has_strings: false,
+        });
         Some(self.columns.len() - 1)
     }
 
@@ -298,6 +321,7 @@ impl Columns {
         column.texts.append_nulls(rows - ArrayBuilder::len(&column.texts));
         column.texts.append_option(text);
         column.quoted &= quoted;
+        column.has_strings |= quoted && text.is_some();
         Ok(())
     }
 
@@ -306,7 +330,11 @@ impl Columns {
         let (mut fields, mut arrays): (Vec<_>, Vec<ArrayRef>) = (Vec::new(), Vec::new());
         for column in &mut self.columns {
             column.texts.append_nulls(rows - ArrayBuilder::len(&column.texts));
-            fields.push(found(&column.name, std::mem::replace(&mut column.quoted, true)));
+            let mut field = found(&column.name, std::mem::replace(&mut column.quoted, true));
+            if std::mem::take(&mut column.has_strings) {
+                field.metadata_mut().insert(HAS_STRINGS.to_owned(), String::new());
+            }
+            fields.push(field);
             arrays.push(Arc::new(column.texts.finish()));
         }
         let count = RecordBatchOptions::new().with_row_count(Some(rows));

@@ -9,6 +9,7 @@ mod json;
 mod libsvm;
 mod parquet;
 mod random_access;
+mod row_pass;
 mod survey;
 
 use std::collections::{BTreeMap, HashMap};
@@ -39,6 +40,7 @@ use crate::types;
 use by_rows::ByRows;
 pub(crate) use random_access::FileBytes;
 use random_access::RangeReader;
+pub(crate) use row_pass::RowPass;
 
 /// A file from its beginning on, unpacked.
 type Input = Box<dyn BufRead + Send>;

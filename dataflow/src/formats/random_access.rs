@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tokio::runtime::Handle;
@@ -42,6 +42,12 @@ impl FileBytes {
             async move { object.read(range).await }.boxed()
         };
         Self { stream, size, fetch: Box::new(fetch) }
+    }
+
+    /// Opens a range of a plain pinned file as a file of its own that begins with `header`.
+    pub(super) fn of_range(object: PinnedObject, header: Bytes, range: Range<u64>) -> Self {
+        let stream = stream::iter([Ok(header)]).chain(object.clone().pieces(range)).boxed();
+        Self { stream, size: None, ..Self::of_pinned(object) }
     }
 
     /// Opens an object of the store of pinned files. Errors name it as `location`.

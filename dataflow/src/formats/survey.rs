@@ -2,17 +2,19 @@
 
 use std::collections::{HashMap, HashSet};
 
-use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::DataType;
 use futures::TryStreamExt;
+use sheaf_job::Format;
 
-use super::{FOUND, FileBytes, MAX_COLUMNS, RowFormat, json, options, raw};
+use super::row_pass::{ColumnValues, RowPass, TypeEvidence};
+use super::{MAX_COLUMNS, RowFormat, options};
 use crate::error::DataError;
+use crate::inspect::schema_tasks::TaskRunner;
+use crate::kept::{self, Kept};
 use crate::pin::PinnedFile;
 use crate::stores::Stores;
-use crate::text::{self, Guess, Wanted};
+use crate::text::{Packing, Wanted};
 use crate::types::{self, ColumnSpec};
-use crate::vectors;
 
 /// Name of the type of a column of lists of numbers.
 const VECTORS: &str = "list(float64)";
@@ -28,106 +30,95 @@ pub(crate) struct Survey {
     pub(crate) warnings: Vec<String>,
 }
 
-/// A column as far as it was seen.
-struct Column {
-    name: String,
-    values: Values,
-    /// Files that have it; the last one of them.
-    files: usize,
-    last: usize,
-    /// Whether any of its values is not null.
-    has_values: bool,
+/// The merged summaries of all files, before the job's declarations are applied.
+#[derive(Default)]
+struct TableSummary {
+    /// The columns, each with the number of files that have it. A declared column has exactly one type.
+    columns: Vec<(ColumnValues, usize)>,
+    /// The names of the JSON fields that hold an object in some record.
+    objects: HashSet<String>,
+    /// The detected packing of each file.
+    packings: Vec<Option<Packing>>,
+    /// The rows of each file.
+    rows: Vec<u64>,
+    warnings: Vec<String>,
 }
 
-enum Values {
-    /// The files say the type.
-    Typed(String),
-    /// The values do; whether all of them are called texts, and whether all are lists of numbers.
-    Found { guess: Guess, quoted: bool, lists: Option<bool> },
-}
+/// The summaries of the tables that this process opened last.
+static SUMMARIES: Kept<TableSummary> = Kept::new();
 
 /// Reads all files once.
 pub(crate) async fn survey(
-    format: &'static dyn RowFormat,
+    (format, reader): (Format, &'static dyn RowFormat),
     stores: &Stores,
     mut files: Vec<PinnedFile>,
     wanted: &Wanted,
 ) -> Result<Survey, DataError> {
-    let (mut columns, mut rows, mut nested): (Vec<Column>, Vec<u64>, Vec<String>) = (Vec::new(), Vec::new(), Vec::new());
-    // The position of each column, and the names of the JSON fields that hold an object in some record.
-    let (mut places, mut objects) = (HashMap::<String, usize>::new(), HashSet::<String>::new());
-    for (at, file) in files.iter_mut().enumerate() {
-        if format.is_text() {
-            text::pack(stores, file).await?;
-        }
-        let bytes = FileBytes::of_pinned(file.open(stores)?);
-        let mut batches = raw(format, file.location.clone(), bytes, None);
-        let (mut count, mut within) = (0, None);
-        while let Some(batch) = batches.try_next().await? {
-            count += batch.num_rows() as u64;
-            let marked = batch.schema_ref().metadata().iter().filter(|(_, mark)| *mark == json::OBJECT);
-            objects.extend(marked.map(|(name, _)| name.clone()));
-            for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
-                let how = field.metadata().get(FOUND).map(|how| how == "quoted");
-                let place = *places.entry(field.name().clone()).or_insert_with(|| {
-                    let values = match how {
-                        Some(_) => Values::Found { guess: Guess::default(), quoted: true, lists: None },
-                        None => Values::Typed(types::name_of(field)),
-                    };
-                    columns.push(Column { name: field.name().clone(), values, files: 0, last: usize::MAX, has_values: false });
-                    columns.len() - 1
-                });
-                let column = &mut columns[place];
-                column.has_values |= array.null_count() < array.len();
-                if column.last != at {
-                    (column.last, column.files) = (at, column.files + 1);
-                }
-                match &mut column.values {
-                    Values::Found { guess, quoted, lists } => {
-                        let mut texts = array.as_string::<i32>().iter().flatten().peekable();
-                        if texts.peek().is_some() && *lists != Some(false) {
-                            *lists = Some(how == Some(false) && texts.all(vectors::is_written));
-                        }
-                        within = within.or_else(|| (count == 1 && is_list_of_records(array)).then(|| field.name().clone()));
-                        guess.see_all(array.as_string(), &options());
-                        *quoted &= how != Some(false) || array.null_count() == array.len();
-                    }
-                    Values::Typed(kind) => *kind = joined(kind, &types::name_of(field), &column.name, file)?,
-                }
-            }
-        }
-        if format.is_text() && columns.len() > MAX_COLUMNS {
-            let message = format!("with this file the table has {} columns, at most {MAX_COLUMNS} are allowed", columns.len());
-            return Err(DataError::input(&file.location, format!("{message}; leave out the fields that are not needed")));
-        }
-        rows.push(count);
-        if let (1, Some(field)) = (count, within) {
-            nested.push(format!("the file holds one record, and its field `{field}` a list of records; if that is the table, write it alone: jq '.{field}' {}", file.path));
-        }
+    let key = kept::key(&files, &format);
+    let table = match SUMMARIES.get(key.as_deref()) {
+        Some(table) => table,
+        None => SUMMARIES.put(key, summarize(format, reader.is_text(), stores, &files).await?),
+    };
+    if reader.is_text() {
+        files.iter_mut().zip(&table.packings).for_each(|(file, packing)| file.packing.clone_from(packing));
     }
     // `"user": null` stands for a missing object where other records have `"user": {"age": 3}`. It makes `user_age` null and
     // is not a column of its own, unless the job names it or the model that is being scored had it.
-    columns.retain(|column| column.has_values || !objects.contains(&column.name) || wanted.mentions(&column.name));
-    // Types that a job declares are for values whose type the files leave open.
-    if let Some(column) = columns.iter().find(|c| matches!(c.values, Values::Typed(_)) && wanted.declared(&c.name)) {
-        let message =
-            format!("column `{}` has the type of its files: leave it out of `schema`, and CAST it in `prepare`", column.name);
-        return Err(DataError::input(files.first().map_or("", |file| &file.location), message));
+    let is_column =
+        |column: &ColumnValues| column.has_values || !table.objects.contains(&column.name) || wanted.mentions(&column.name);
+    let columns: Vec<&(ColumnValues, usize)> = table.columns.iter().filter(|(column, _)| is_column(column)).collect();
+    let (mut warnings, count) = (table.warnings.clone(), files.len());
+    for (column, present) in columns.iter().filter(|(column, _)| matches!(column.evidence, TypeEvidence::Declared(_))) {
+        // Types that a job declares are for values whose type the files leave open.
+        if wanted.declared(&column.name) {
+            let message =
+                format!("column `{}` has the type of its files: leave it out of `schema`, and CAST it in `prepare`", column.name);
+            return Err(DataError::input(files.first().map_or("", |file| &file.location), message));
+        }
+        if *present < count && !reader.omits_zeros() {
+            warnings.push(format!("column `{}` is not in {} of {count} files: it is null there", column.name, count - present));
+        }
     }
-    let (mut warnings, count) = (nested, files.len());
-    let has_gaps = |column: &&Column| column.files < count && matches!(column.values, Values::Typed(_)) && !format.omits_zeros();
-    for column in columns.iter().filter(has_gaps) {
-        let lacking = count - column.files;
-        warnings.push(format!("column `{}` is not in {lacking} of {count} files: it is null there", column.name));
-    }
-    let columns = columns.into_iter().map(|column| column.spec(wanted, &mut warnings)).collect();
-    Ok(Survey { files, columns, rows, warnings })
+    let columns = columns.into_iter().map(|(column, _)| choose_type(column, wanted, &mut warnings)).collect();
+    Ok(Survey { files, columns, rows: table.rows.clone(), warnings })
 }
 
-/// Whether the only value of a column is such a list, as JSON writes it.
-fn is_list_of_records(values: &ArrayRef) -> bool {
-    let text = values.as_string_opt::<i32>().filter(|texts| texts.len() == 1 && texts.is_valid(0)).map(|texts| texts.value(0));
-    text.and_then(|text| text.strip_prefix('[')).is_some_and(|rest| rest.trim_start().starts_with('{'))
+async fn summarize(format: Format, is_text: bool, stores: &Stores, files: &[PinnedFile]) -> Result<TableSummary, DataError> {
+    let mut summaries = TaskRunner::for_contents(stores, files).await.read_files(RowPass(format), files);
+    let (mut table, mut positions) = (TableSummary::default(), HashMap::<String, usize>::new());
+    while let Some(summary) = summaries.try_next().await? {
+        let file = &files[table.rows.len()];
+        for column in summary.columns {
+            let position = *positions.entry(column.name.clone()).or_insert(table.columns.len());
+            match table.columns.get_mut(position) {
+                Some((known, _)) => known.merge(column),
+                None => table.columns.push((column, 0)),
+            }
+            let (column, present) = &mut table.columns[position];
+            *present += 1;
+            if let TypeEvidence::Declared(kinds) = &mut column.evidence {
+                while kinds.len() > 1 {
+                    let next = kinds.remove(1);
+                    kinds[0] = joined(&kinds[0], &next, &column.name, file)?;
+                }
+            }
+        }
+        if let Some(error) = summary.error {
+            return Err(error.into());
+        }
+        if is_text && table.columns.len() > MAX_COLUMNS {
+            let message =
+                format!("with this file the table has {} columns, at most {MAX_COLUMNS} are allowed", table.columns.len());
+            return Err(DataError::input(&file.location, format!("{message}; leave out the fields that are not needed")));
+        }
+        table.objects.extend(summary.objects);
+        table.packings.push(summary.packing.to_packing());
+        table.rows.push(summary.rows);
+        if let (1, Some(field)) = (summary.rows, summary.nested_field) {
+            table.warnings.push(format!("the file holds one record, and its field `{field}` a list of records; if that is the table, write it alone: jq '.{field}' {}", file.path));
+        }
+    }
+    Ok(table)
 }
 
 fn joined(known: &str, kind: &str, column: &str, file: &PinnedFile) -> Result<String, DataError> {
@@ -138,29 +129,25 @@ fn joined(known: &str, kind: &str, column: &str, file: &PinnedFile) -> Result<St
     })
 }
 
-impl Column {
-    fn spec(self, wanted: &Wanted, warnings: &mut Vec<String>) -> ColumnSpec {
-        let kind = match &self.values {
-            Values::Typed(kind) => kind.clone(),
-            Values::Found { lists: Some(true), .. } if !wanted.declared(&self.name) => VECTORS.to_owned(),
-            Values::Found { guess, quoted, .. } => {
-                let declared = wanted.declared(&self.name);
-                let found = wanted.data_type(&self.name, guess, &options());
-                let is_time = matches!(found, DataType::Date32 | DataType::Timestamp(_, _));
-                // `"12345"` is what the writer calls a text, while a date has no other way to be written.
-                let kind = if *quoted && !is_time && !declared { DataType::Utf8 } else { found };
-                if kind == DataType::Utf8 && !declared && !*quoted {
-                    warnings.extend(guess.odd().map(|(percent, shown)| {
-                        let remedy = format!("NULLIF(\"{}\", '{shown}') in the query makes it null", self.name);
-                        format!(
-                            "column `{}` is text, though {percent} % of its values are numbers: `{shown}` is none; {remedy}",
-                            self.name
-                        )
-                    }));
-                }
-                types::name(&kind)
+/// Decides the type of a column, and adds a warning if it was probably meant as a number.
+fn choose_type(column: &ColumnValues, wanted: &Wanted, warnings: &mut Vec<String>) -> ColumnSpec {
+    let (name, declared) = (&column.name, wanted.declared(&column.name));
+    let kind = match &column.evidence {
+        TypeEvidence::Declared(kinds) => kinds.first().cloned().unwrap_or_default(),
+        TypeEvidence::Inferred(values) if values.are_vectors() && !declared => VECTORS.to_owned(),
+        TypeEvidence::Inferred(values) => {
+            let found = wanted.data_type(name, &values.guess, &options());
+            let is_time = matches!(found, DataType::Date32 | DataType::Timestamp(_, _));
+            // `"12345"` is what the writer calls a text, while a date has no other way to be written.
+            let kind = if !values.has_bare && !is_time && !declared { DataType::Utf8 } else { found };
+            if kind == DataType::Utf8 && !declared && values.has_bare {
+                warnings.extend(values.guess.odd().map(|(percent, shown)| {
+                    let remedy = format!("NULLIF(\"{name}\", '{shown}') in the query makes it null");
+                    format!("column `{name}` is text, though {percent} % of its values are numbers: `{shown}` is none; {remedy}")
+                }));
             }
-        };
-        ColumnSpec { name: self.name, kind }
-    }
+            types::name(&kind)
+        }
+    };
+    ColumnSpec { name: name.clone(), kind }
 }

@@ -1,17 +1,21 @@
 //! A pass over text whose records can be told apart without reading their fields: blocks of it are read side by side. What they
 //! have in common does not depend on where one ends and the next begins.
 
+use std::ops::Range;
+
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::error::ArrowError;
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use rayon::prelude::*;
+use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
 use tokio::sync::mpsc::Receiver;
 
 use super::{BOM, Guess, decoder, packing, value};
 use crate::error::DataError;
+use crate::inspect::schema_tasks::read_tail;
 use crate::pin::PinnedFile;
 use crate::stores::Stores;
 
@@ -22,6 +26,7 @@ const BLOCK: usize = 2 << 20;
 const LONGEST: usize = 16 << 20;
 
 /// What records have in common.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Common {
     pub(super) rows: u64,
     /// By column.
@@ -76,14 +81,61 @@ pub(super) async fn survey(
     file: &PinnedFile,
     options: &CsvOptions,
     names: &[String],
+    threads: usize,
 ) -> Result<Option<Common>, DataError> {
-    let threads = rayon::current_num_threads().max(2);
-    let mut pieces = ahead(packing::text(&file.open(stores)?, &file.packing.clone().unwrap_or_default()), threads);
+    let text = packing::text(&file.open(stores)?, &file.packing.clone().unwrap_or_default());
+    let span = TextSpan { text, is_first: true, is_last: true };
+    Ok(read_blocks(span, file, options, names, threads).await?.map(|(common, _)| common))
+}
+
+/// Reads the records that end within a range of a plain file, and returns their bytes and their summary. The range must begin
+/// and end where the reads of [`survey`] do, so that both decode the same blocks.
+pub(super) async fn survey_range(
+    stores: &Stores,
+    file: &PinnedFile,
+    options: &CsvOptions,
+    names: &[String],
+    range: Range<u64>,
+) -> Result<Option<(Range<u64>, Common)>, DataError> {
+    let object = file.open(stores)?;
+    let find_start = |window: &[u8]| guess_record_start(window, options);
+    let Some(tail) = read_tail(&object, range.start, &find_start).await? else { return Ok(None) };
+    let start = range.start - tail.len() as u64;
+    let text = stream::iter((!tail.is_empty()).then_some(Ok(tail))).chain(object.pieces(range.clone())).boxed();
+    let span = TextSpan { text, is_first: range.start == 0, is_last: range.end == file.size };
+    let read = read_blocks(span, file, options, names, 1).await?;
+    Ok(read.map(|(common, unread)| (start..range.end - unread as u64, common)))
+}
+
+/// Guesses the position after the last complete record in a window from the middle of a file. The window's first line break
+/// either ends a record or is within a quoted field. The wrong assumption usually leads to a misplaced quote.
+fn guess_record_start(window: &[u8], options: &CsvOptions) -> Option<usize> {
+    let from = memchr::memchr(b'\n', window)? + 1;
+    let find_end = |inside: bool| Quotes { inside, ..Quotes::new(options) }.last_end(&window[from..]).ok().flatten();
+    find_end(false).or_else(|| find_end(true)).map(|end| from + end + 1)
+}
+
+/// Text that begins with a record, and whether it includes the start and the end of its file.
+struct TextSpan {
+    text: BoxStream<'static, Result<Bytes, DataError>>,
+    is_first: bool,
+    is_last: bool,
+}
+
+/// Decodes `threads` blocks at a time. Returns their summary, and the number of bytes that are left for the next span.
+async fn read_blocks(
+    TextSpan { text, is_first, is_last }: TextSpan,
+    file: &PinnedFile,
+    options: &CsvOptions,
+    names: &[String],
+    threads: usize,
+) -> Result<Option<(Common, usize)>, DataError> {
+    let mut pieces = ahead(text, threads, is_first);
     let mut quotes = Quotes::new(options);
     let mut common = Common::of_nothing(names.len());
     // Pieces behind the last record that ended, and their bytes.
     let (mut rest, mut size) = (Vec::new(), 0);
-    let (mut blocks, mut begun, mut ended) = (Vec::new(), false, false);
+    let (mut blocks, mut begun, mut ended) = (Vec::new(), !is_first, false);
     let runaway = |text: String| {
         let message = format!(
             "a quote opens before `{text}`, and nothing closes it where a field ends: it would swallow the rows behind it"
@@ -93,8 +145,9 @@ pub(super) async fn survey(
     };
     while !ended {
         match pieces.recv().await.transpose()? {
+            None if !is_last => ended = true,
             None => {
-                ended = true;
+                (ended, size) = (true, 0);
                 if let Some(text) = quotes.left_open().filter(|_| options.lenient) {
                     return Err(runaway(text));
                 }
@@ -125,14 +178,17 @@ pub(super) async fn survey(
         begun = true;
         blocks.clear();
     }
-    Ok(Some(common))
+    Ok(Some((common, size)))
 }
 
 /// Reads so many pieces before they are asked for, without the mark that Windows programs put before text.
-fn ahead(mut pieces: BoxStream<'static, Result<Bytes, DataError>>, count: usize) -> Receiver<Result<Bytes, DataError>> {
+fn ahead(
+    mut pieces: BoxStream<'static, Result<Bytes, DataError>>,
+    count: usize,
+    mut is_first: bool,
+) -> Receiver<Result<Bytes, DataError>> {
     let (send, receive) = tokio::sync::mpsc::channel(count);
     tokio::spawn(async move {
-        let mut is_first = true;
         while let Some(mut piece) = pieces.next().await {
             if let Ok(piece) = &mut piece
                 && std::mem::take(&mut is_first)

@@ -9,6 +9,7 @@ use arrow::array::StringArray;
 use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::{DataType, TimeUnit};
 use chrono::Utc;
+use serde::{Deserialize, Serialize};
 use sheaf_job::{CsvOptions, DateOrder};
 
 use super::value::{meant, moment, signs, whole};
@@ -26,7 +27,7 @@ const FEW: u64 = 5;
 const SHOWN: usize = 40;
 
 /// What all values of a column have in common.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Guess {
     seen: bool,
     bool: bool,
@@ -67,7 +68,7 @@ pub(crate) struct Guess {
 }
 
 /// Numbers with commas of one meaning.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Commas {
     all: bool,
     /// Some value cannot be read otherwise.
@@ -77,7 +78,7 @@ struct Commas {
 }
 
 /// Dates in any spelling.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Days {
     dmy: bool,
     mdy: bool,
@@ -149,7 +150,7 @@ impl Guess {
     }
 
     /// Takes in what was seen of the values behind; the same as if they had been seen here.
-    pub(super) fn merge(&mut self, next: Self) {
+    pub(crate) fn merge(&mut self, next: Self) {
         let commas = |own: Commas, next: Commas| Commas {
             all: own.all && next.all,
             is_sure: own.is_sure || next.is_sure,

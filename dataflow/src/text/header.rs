@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use arrow::csv::reader::Format;
+use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
 
 use super::packing::HEAD;
@@ -13,7 +14,7 @@ use crate::formats::MAX_COLUMNS;
 const MAX_RENAME_WARNINGS: usize = 10;
 
 /// The header of a file.
-#[derive(PartialEq)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct Names {
     pub(super) names: Vec<String>,
     pub(super) warnings: Vec<String>,

@@ -33,6 +33,7 @@ const TABLE: &[(&str, Access)] = &[
     ("/sheaf.v1.WorkerService/PushBlocks", Access::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FollowQueries", Access::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/LeaveQueries", Access::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/InferSchemas", Access::Roles(&[Worker])),
     ("/sheaf.v1.PeerService/FetchPartials", Access::Roles(&[Worker])),
     ("/sheaf.v1.PeerService/RelayPiece", Access::Roles(&[Worker])),
     // Of the query engine's own protocol this is all: tasks for members at the coordinator, rows at workers.

@@ -1,11 +1,13 @@
 //! Negative amounts in accounting notation: `(3.5)` and `3.5-`. A column that has them stays text, because `(1)` is also how
 //! footnotes and labels are written. The warning gives an expression that converts the column.
 
+use serde::{Deserialize, Serialize};
+
 /// Currency signs that may accompany an amount.
 const CURRENCIES: [char; 5] = ['$', '€', '£', '¥', '₹'];
 
 /// Counts the values of a column that are formatted amounts rather than plain numbers.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct FormattedAmounts {
     count: u64,
     /// The first amount that is negative in accounting notation.

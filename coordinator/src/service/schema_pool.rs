@@ -1,0 +1,235 @@
+//! Sends schema inference tasks to workers, over one `InferSchemas` stream per worker.
+//!
+//! Inference comes before a job exists and has no side effects, so it needs neither the log nor leases. A task goes to the
+//! least loaded worker. If that worker is lost or cannot read the file, the task goes to another one.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use sheaf_dataflow::inspect::schema_tasks::{SchemaWorkers, TASK_PROTOCOL};
+use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
+use sheaf_runtime::metrics::{By, Count, Exposition, Level};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::Instant;
+use tonic::{Status, Streaming};
+use tracing::warn;
+
+/// The longest wait for workers that have been started and have not connected yet.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of workers that may be lost while they run one task. More suggest that its file is the cause.
+const MAX_LOSSES: usize = 3;
+/// The number of workers on which a task may fail for a reason that is not specific to the worker.
+const MAX_FAILURES: usize = 2;
+
+type Commands = mpsc::UnboundedSender<Result<v1::InferSchemasResponse, Status>>;
+
+/// The metrics of schema inference; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct SchemaMetrics {
+    workers: Level,
+    bytes: Count,
+    tasks: By<Count>,
+}
+
+impl SchemaMetrics {
+    pub(crate) fn new(e: &mut Exposition) -> Self {
+        let outcomes = &["completed", "failed", "lost", "local"];
+        Self {
+            workers: e.level("schema_inference_workers", "Workers that accept schema inference tasks"),
+            bytes: e.count("schema_inference_bytes", "Bytes of input that workers read to infer schemas"),
+            tasks: e.counts("schema_inference_tasks", "Attempts at schema inference tasks", "outcome", outcomes),
+        }
+    }
+}
+
+/// The workers that accept schema inference tasks.
+pub struct SchemaPool {
+    state: Mutex<PoolState>,
+    connected: Notify,
+    metrics: SchemaMetrics,
+}
+
+#[derive(Default)]
+struct PoolState {
+    workers: BTreeMap<u64, PoolWorker>,
+    /// The last number that was given to a worker's stream or to a task.
+    last_id: u64,
+    /// The number of workers that are starting, and the time until which they are awaited.
+    expected: Option<(usize, Instant)>,
+}
+
+struct PoolWorker {
+    name: String,
+    slots: usize,
+    commands: Commands,
+    /// The tasks that were sent and not answered. Dropping a sender reports the loss of the worker.
+    pending: HashMap<u64, oneshot::Sender<v1::SchemaTaskResult>>,
+    /// Whether a failure has been logged. Later ones are only counted.
+    has_failed: bool,
+}
+
+/// A task on a worker. Dropping it cancels the task unless it has been answered.
+struct TaskAttempt<'a> {
+    pool: &'a SchemaPool,
+    worker: u64,
+    task: u64,
+    result: oneshot::Receiver<v1::SchemaTaskResult>,
+}
+
+impl Drop for TaskAttempt<'_> {
+    fn drop(&mut self) {
+        if let Some(worker) = self.pool.lock().workers.get_mut(&self.worker)
+            && worker.pending.remove(&self.task).is_some()
+        {
+            worker.send(Command::Cancel(self.task));
+        }
+    }
+}
+
+impl PoolWorker {
+    fn send(&self, command: Command) {
+        // If the stream is closed, its reader removes the worker.
+        let _ = self.commands.send(Ok(v1::InferSchemasResponse { command: Some(command) }));
+    }
+}
+
+impl fmt::Debug for SchemaPool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SchemaPool").finish_non_exhaustive()
+    }
+}
+
+impl SchemaPool {
+    pub(crate) fn new(metrics: SchemaMetrics) -> Self {
+        Self { state: Mutex::default(), connected: Notify::new(), metrics }
+    }
+
+    /// Makes large inputs wait briefly for workers that are starting, instead of being read by the coordinator.
+    pub(crate) fn expect_workers(&self, count: usize) {
+        self.lock().expected = Some((count, Instant::now() + STARTUP_TIMEOUT));
+    }
+
+    /// Adds the worker of a new stream until the stream ends. Its tasks are sent to `commands`.
+    pub(crate) async fn accept(
+        self: Arc<Self>,
+        mut reports: Streaming<v1::InferSchemasRequest>,
+        commands: Commands,
+    ) -> Result<(), Status> {
+        let Some(Report::Offer(offer)) = reports.message().await?.and_then(|request| request.report) else {
+            return Err(Status::invalid_argument("the first message must be an offer"));
+        };
+        if offer.protocol != TASK_PROTOCOL {
+            let message =
+                format!("the worker infers schemas as version {}, and the coordinator as {TASK_PROTOCOL}", offer.protocol);
+            return Err(Status::failed_precondition(format!("{message}; use the same release")));
+        }
+        let slots = offer.slots.max(1) as usize;
+        let id = self.add(PoolWorker { name: offer.name, slots, commands, pending: HashMap::new(), has_failed: false });
+        tokio::spawn(async move {
+            while let Ok(Some(v1::InferSchemasRequest { report: Some(Report::Finished(result)) })) = reports.message().await {
+                self.finish(id, result);
+            }
+            self.remove(id);
+        });
+        Ok(())
+    }
+
+    fn add(&self, worker: PoolWorker) -> u64 {
+        let mut state = self.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        state.workers.insert(id, worker);
+        self.metrics.workers.set(state.workers.len() as i64);
+        self.connected.notify_waiters();
+        id
+    }
+
+    fn remove(&self, worker: u64) {
+        let mut state = self.lock();
+        state.workers.remove(&worker);
+        self.metrics.workers.set(state.workers.len() as i64);
+    }
+
+    fn finish(&self, worker: u64, result: v1::SchemaTaskResult) {
+        self.metrics.bytes.inc_by(result.bytes_read);
+        let mut state = self.lock();
+        let Some(worker) = state.workers.get_mut(&worker) else { return };
+        if let Some(error) = result.error.as_deref()
+            && !std::mem::replace(&mut worker.has_failed, true)
+        {
+            warn!(worker = worker.name, error, "a worker could not read a file to infer its schema; it is read elsewhere");
+        }
+        if let Some(waiting) = worker.pending.remove(&result.id) {
+            // The task may have been cancelled in the meantime.
+            let _ = waiting.send(result);
+        }
+    }
+
+    /// Sends a task to the least loaded worker that has not tried it.
+    fn assign(&self, kind: &str, task: &Bytes, tried: &[u64]) -> Option<TaskAttempt<'_>> {
+        let mut state = self.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        let candidates = state.workers.iter_mut().filter(|(number, _)| !tried.contains(*number));
+        let (number, worker) =
+            candidates.min_by(|(_, a), (_, b)| (a.pending.len() * b.slots).cmp(&(b.pending.len() * a.slots)))?;
+        let (reply, result) = oneshot::channel();
+        worker.pending.insert(id, reply);
+        worker.send(Command::Run(v1::SchemaTask { id, kind: kind.to_owned(), task: task.clone() }));
+        Some(TaskAttempt { pool: self, worker: *number, task: id, result })
+    }
+
+    /// Returns the time until which to wait, if some expected workers have not connected.
+    fn find_startup_deadline(&self) -> Option<Instant> {
+        let state = self.lock();
+        state.expected.filter(|(count, _)| state.workers.len() < *count).map(|(_, deadline)| deadline)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, PoolState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[async_trait::async_trait]
+impl SchemaWorkers for SchemaPool {
+    async fn count_slots(&self) -> usize {
+        loop {
+            let connected = self.connected.notified();
+            let Some(deadline) = self.find_startup_deadline() else { break };
+            if tokio::time::timeout_at(deadline, connected).await.is_err() {
+                break;
+            }
+        }
+        self.lock().workers.values().map(|worker| worker.slots).sum()
+    }
+
+    async fn run(&self, kind: &'static str, task: Bytes) -> Result<Option<Bytes>, String> {
+        let (mut tried, mut losses, mut failures) = (Vec::new(), 0, 0);
+        while failures < MAX_FAILURES {
+            let Some(mut attempt) = self.assign(kind, &task, &tried) else { break };
+            tried.push(attempt.worker);
+            let Ok(result) = (&mut attempt.result).await else {
+                self.metrics.tasks.of("lost").inc();
+                losses += 1;
+                if losses == MAX_LOSSES {
+                    return Err(format!(
+                        "{MAX_LOSSES} workers were lost while they read this file to infer its schema; check whether they ran \
+                         out of memory, and submit again"
+                    ));
+                }
+                continue;
+            };
+            if result.error.is_none() {
+                self.metrics.tasks.of("completed").inc();
+                return Ok(Some(result.output));
+            }
+            self.metrics.tasks.of("failed").inc();
+            failures += usize::from(!result.is_worker_specific);
+        }
+        self.metrics.tasks.of("local").inc();
+        Ok(None)
+    }
+}

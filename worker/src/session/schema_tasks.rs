@@ -1,0 +1,85 @@
+//! Runs the coordinator's schema inference tasks for as long as a session lasts.
+
+use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use sheaf_dataflow::error::DataError;
+use sheaf_dataflow::inspect::schema_tasks::{TASK_PROTOCOL, execute};
+use sheaf_dataflow::stores::Stores;
+use sheaf_proto::MAX_MESSAGE_BYTES;
+use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
+use sheaf_query::Member;
+use sheaf_records::fault::chain;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{Code, Status};
+use tracing::{debug, info};
+
+use super::Client;
+use crate::stage::Bench;
+
+/// The pause before a broken stream is opened again.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The largest output that fits into a message with its other fields.
+const MAX_OUTPUT_BYTES: usize = MAX_MESSAGE_BYTES - 4096;
+
+/// Takes tasks until it is dropped, or until the coordinator turns out to be of another release.
+pub(super) async fn serve(name: String, mut client: Client, bench: Bench) {
+    loop {
+        match serve_stream(&name, &mut client, &bench).await {
+            Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented | Code::PermissionDenied) => {
+                info!(why = status.message(), "the coordinator does not send schema inference tasks to this worker");
+                return;
+            }
+            // The control stream decides whether the worker is still in the cluster.
+            ended => debug!(?ended, "the stream of schema inference tasks ended; opening it again"),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn serve_stream(name: &str, client: &mut Client, bench: &Bench) -> Result<(), Status> {
+    let slots = Member { threads: bench.threads as u32, memory: bench.cache.budget().limit() }.task_slots().max(1);
+    let (reports, outgoing) = mpsc::unbounded_channel();
+    // If the stream is closed, the loop below ends too.
+    let send = move |report: Report| drop(reports.send(v1::InferSchemasRequest { report: Some(report) }));
+    send(Report::Offer(v1::SchemaTaskOffer { name: name.to_owned(), protocol: TASK_PROTOCOL.to_owned(), slots: slots as u32 }));
+    let mut commands = client.infer_schemas(UnboundedReceiverStream::new(outgoing)).await?.into_inner();
+    let (slots, mut running) = (Arc::new(Semaphore::new(slots)), HashMap::<u64, AbortOnDropHandle<()>>::new());
+    while let Some(response) = commands.message().await? {
+        running.retain(|_, task| !task.is_finished());
+        match response.command {
+            Some(Command::Run(task)) => {
+                let (id, stores, slots, send) = (task.id, bench.stores.metered(), Arc::clone(&slots), send.clone());
+                let queued = async move {
+                    let _slot = slots.acquire().await;
+                    send(Report::Finished(run_task(&stores, task).await));
+                };
+                running.insert(id, AbortOnDropHandle::new(bench.reading.spawn(queued)));
+            }
+            Some(Command::Cancel(id)) => drop(running.remove(&id)),
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+async fn run_task(stores: &Stores, v1::SchemaTask { id, kind, task }: v1::SchemaTask) -> v1::SchemaTaskResult {
+    // The coordinator waits for an answer, so a panic in a decoder must become one.
+    let output = match AssertUnwindSafe(execute(stores, &kind, &task)).catch_unwind().await {
+        Ok(Ok(output)) if output.len() > MAX_OUTPUT_BYTES => {
+            Err(DataError::internal(&kind, format!("the summary of {} bytes does not fit into a message", output.len())))
+        }
+        Ok(output) => output,
+        Err(_) => Err(DataError::internal(&kind, "the task panicked")),
+    };
+    let result = v1::SchemaTaskResult { id, bytes_read: stores.take_bytes_read(), ..Default::default() };
+    match output {
+        Ok(output) => v1::SchemaTaskResult { output, ..result },
+        Err(error) => v1::SchemaTaskResult { error: Some(chain(&error)), is_worker_specific: error.is_of_machine(), ..result },
+    }
+}
