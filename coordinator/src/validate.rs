@@ -95,7 +95,7 @@ pub struct Plan {
     /// Fingerprint of the rows that the `predict` section scores.
     #[serde(skip)]
     pub scored: Option<String>,
-    /// The data of the job as it was written, where a query computes its rows.
+    /// The plan of the job's data, which the job reuses when it starts.
     #[serde(skip)]
     pub planned: Option<Planned>,
     /// The schema of the prepared rows.
@@ -113,7 +113,8 @@ pub async fn validate(context: &Context, order: &Order, known: Known, now_ns: i6
             let sources = Sources { stores: &context.stores, registry: &context.registry, documents: &context.documents };
             let plan = plan_known(&sources, job, known, now_ns).await?;
             if let Some(planned) = plan.planned {
-                context.plans.keep(Job::clone(job), planned);
+                let job: &Job = plan.existing.as_ref().map_or(job, |existing| &existing.job);
+                context.plans.keep(job.clone(), planned);
             }
             let (units, shards) = (u64::from(plan.units), u64::from(plan.shards));
             let estimate = Estimate { rows: plan.rows, units, shards, encoded_bytes: plan.memory_bytes, ..Estimate::default() };
@@ -171,7 +172,7 @@ async fn plan_training(sources: &Sources<'_>, job: &Job, now_ns: i64) -> Result<
         None => None,
     };
     let plan = describe(job, &planned, columns, scored);
-    Ok(Plan { planned: (planned.needs == Needs::Query).then_some(planned), ..plan })
+    Ok(Plan { planned: Some(planned), ..plan })
 }
 
 /// What is wrong with the checks, those of other tables too.
@@ -401,7 +402,9 @@ async fn predict(context: &Context, order: &Predict, now_ns: i64) -> Result<Chec
     let (units, shards) = (u64::from(dataset.units()), u64::from(planned.shards()));
     // Scoring keeps nothing.
     let estimate = Estimate { rows: planned.rows, units, shards, ..Estimate::default() };
-    Ok(Checked { data: dataset.fingerprint(), estimate, existing: None, earlier: None, scored: None })
+    let data = dataset.fingerprint();
+    context.plans.keep(Job::clone(&order.job), planned);
+    Ok(Checked { data, estimate, existing: None, earlier: None, scored: None })
 }
 
 /// The artifact of the model that an order names.
