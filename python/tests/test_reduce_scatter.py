@@ -1,5 +1,7 @@
 """Large steps on four workers: the workers merge the partials, and the model is that of one worker."""
 
+import json
+
 import numpy as np
 import pandas as pd
 from program import Case
@@ -40,3 +42,29 @@ class ReduceScatter(Case):
         training = self.train_on_one_and_four(rows, shard_rows=4000, train=train)
         # The sample for the bins alone has more than one byte per value.
         self.assertLess(training["bytes_sent"], rows.size / 4)
+
+    def test_the_coordinator_receives_profiles_instead_of_sampled_rows(self):
+        # The columns make two steps, and both are large enough for the exchange.
+        rng = np.random.default_rng(3)
+        rows = pd.DataFrame(rng.normal(size=(8_000, 125))).add_prefix("x")
+        rows["x3"], rows["x100"] = rows.x3.round(), rows.x100.where(rows.x100 > -1)
+        rows["y"] = rows.x0 + rng.normal(size=len(rows))
+        rows.to_parquet(self.folder / "wide.parquet", index=False, row_group_size=1000)
+        train = {"algorithm": "linear_regression", "solver": "lbfgs", "max_iterations": 1}
+        sections = {"columns": {"target": "y"}, "shard_rows": 1000, "train": train, "publish": {"model": "wide"}}
+        self.write("wide", tables={"rows": "wide.parquet"}, features=[{"impute": "x100"}], **sections)
+        profiles, sent = [], []
+        for count in (1, 4):
+            result = self.ask(f"run wide.yaml --workers {count} --threads 1 --store store{count}")
+            store = self.folder / f"store{count}"
+            record = json.loads((store / "models/wide/000001.json").read_text())
+            profiles.append(json.loads((store / f"objects/{record['training_profile']}.json").read_text()))
+            sent.append(next(phase["bytes_sent"] for phase in result["work"] if phase["phase"] == "profile"))
+        self.assertEqual(profiles[0], profiles[1])
+        self.assertLess(sent[1], sent[0] / 4)
+        columns = {column["name"]: column for column in profiles[1]["columns"]}
+        for name in ("x0", "x3", "x63", "x64", "x100", "x124"):
+            found, values = columns[name], rows[name]
+            self.assertEqual((found["missing"], found["distinct"]), (values.isna().sum(), values.nunique()), name)
+            self.assertAlmostEqual(found["numbers"]["mean"], values.mean(), places=6)
+            self.assertAlmostEqual(found["numbers"]["quantiles"][10], values.median(), places=6)
