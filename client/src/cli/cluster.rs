@@ -13,7 +13,7 @@ use super::{ClusterArgs, Format, StoreArgs, Switch, duration, pair};
 /// The values of `--reduce-scatter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ReduceScatterArg {
-    /// For large steps on four or more workers.
+    /// For large steps on four or more workers, and for exact ranks and `unique` checks of many rows on any number.
     Auto,
     /// For every step that the algorithm can partition.
     Always,
@@ -107,8 +107,9 @@ pub struct CoordinatorArgs {
     /// its full share, and a step waits for the slowest
     #[arg(long, value_enum, default_value_t = Switch::On, hide_possible_values = true, value_name = "on|off")]
     pub speculation: Switch,
-    /// When workers merge large partial results and relay large messages among themselves. auto: on four or more workers;
-    /// never: for workers that cannot reach each other. The model is the same in every mode
+    /// When workers merge large partial results and relay large messages among themselves. auto: on four or more workers,
+    /// and on any number for exact ranks and `unique` checks of many rows; never: for workers that cannot reach each other.
+    /// The model is the same in every mode
     #[arg(long, value_enum, default_value_t = ReduceScatterArg::Auto, hide_possible_values = true, value_name = "auto|always|never")]
     pub reduce_scatter: ReduceScatterArg,
     /// Time between checkpoints: what a lost coordinator costs at most, or one step if that takes longer

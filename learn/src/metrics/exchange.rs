@@ -25,17 +25,18 @@ pub(super) type RankPlan = ExchangePlan<RankRouting, Vec<RankRequest>>;
 
 /// Plans the next step of some measurements, or returns `None` if the coordinator merges it.
 pub(super) fn plan_owners<'a>(states: impl Iterator<Item = &'a mut State>, offer: ExchangeOffer) -> Option<RankPlan> {
+    // The size of all steps together decides, because workers with little memory take many small steps.
+    let mut all_keys = 0;
     let plan_tasks = |state: &mut State| {
         let progress = state.ranks.as_mut()?;
         progress.capacity = offer.shuffle;
+        all_keys += progress.count_keys();
         Some(progress.plan_tasks())
     };
     let planned: Vec<Vec<PlannedTask>> = states.map(plan_tasks).collect::<Option<_>>()?;
     let keys: u64 = planned.iter().flatten().map(|task| task.max_keys).sum();
-    // Only large rankings need histograms, and their size at the coordinator would grow with the number of workers.
-    let has_histogram = planned.iter().flatten().any(|task| task.start.is_none());
     let partitions = offer.shuffle.count_partitions(keys).min(planned.iter().map(Vec::len).sum());
-    if offer.shuffle.workers == 0 || partitions == 0 || !(has_histogram || keys * BYTES_PER_KEY >= offer.min_bytes) {
+    if offer.shuffle.workers == 0 || partitions == 0 || all_keys * BYTES_PER_KEY < offer.min_bytes {
         return None;
     }
     // Each task goes to the partition with the fewest keys so far.

@@ -233,6 +233,12 @@ impl RankProgress {
         Ok(())
     }
 
+    /// Returns an upper bound of the distinct keys that all steps together collect.
+    pub fn count_keys(&self) -> u64 {
+        let cells = self.rankings.iter().flat_map(|ranking| &ranking.cells).map(ScoreCell::max_keys);
+        cells.chain(self.spans.iter().map(|span| span.max_keys)).sum()
+    }
+
     pub fn is_done(&self) -> bool {
         self.rankings.is_empty() && self.spans.iter().all(|span| span.is_done)
     }

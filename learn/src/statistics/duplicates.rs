@@ -215,7 +215,8 @@ impl ReduceScatter for Duplicates {
         let prefixes = self.select_prefixes(state)?;
         let width = prefixes.end - prefixes.start;
         let rows = ((u128::from(state.rows?) * u128::from(width)) >> PREFIX_BITS) as u64;
-        if offer.shuffle.workers == 0 || rows * BYTES_PER_ID < offer.min_bytes {
+        // The size of all steps together decides, because workers with little memory take many small steps.
+        if offer.shuffle.workers == 0 || state.rows? * BYTES_PER_ID < offer.min_bytes {
             return None;
         }
         let partitions = offer.shuffle.count_partitions(rows);
