@@ -7,6 +7,7 @@ import shutil
 from decimal import Decimal
 from pathlib import Path
 
+import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -117,6 +118,49 @@ class Types(DeltaCase):
         self.sheaf_writes("defaults", {"id": [1], "at": pa.array([None], pa.timestamp("us"))}, mode="append")
         expected = {"id": 1, "n": -7, "word": "none", "day": dt.date(2026, 2, 1), "at": None}
         self.assertEqual(self.peer_reads("defaults"), [expected])
+
+
+class Partitions(DeltaCase):
+    def write_on(self, workers, table, rows, group_rows):
+        pq.write_table(rows, self.folder / "rows.parquet", row_group_size=group_rows)
+        write = {"prepared": table, "mode": "append"}
+        self.write("parts", tables={"rows": "rows.parquet"}, shard_rows=min(group_rows, 1000), write=write)
+        self.succeed("run", "parts.yaml", "--workers", str(workers), "--threads", "1")
+        return self.actions(table, "add")
+
+    def test_workers_write_the_files_and_statistics_that_deltalake_writes(self):
+        rng = np.random.default_rng(1)
+        towns = rng.choice(np.array(["Ulm", "x/y=%", None]), 120)
+        x = pa.array(rng.normal(size=120), mask=rng.random(120) < 0.2)
+        rows = pa.table({"id": range(120), "x": x, "town": pa.array(towns), "flag": rng.random(120) < 0.5})
+        columns = [ID, column("x", "double"), column("town", "string"), column("flag", "boolean")]
+        for table in ("one", "three", "peer"):
+            self.create(table, columns, partitions=["town", "flag"])
+        for first in range(0, 120, 40):
+            write_deltalake(self.folder / "peer", rows.slice(first, 40), mode="append")
+
+        def describe(adds):
+            return [(add["partitionValues"], json.loads(add["stats"])) for add in adds]
+
+        contents = []
+        for table, workers in (("one", 1), ("three", 3)):
+            adds = self.write_on(workers, table, rows, group_rows=40)
+            self.assertCountEqual(describe(adds), describe(self.actions("peer", "add")))
+            files = [self.folder / table / add["path"] for add in adds]
+            self.assertCountEqual((self.folder / table).glob("run-*/*"), files)
+            self.assertEqual([add["size"] for add in adds], [file.stat().st_size for file in files])
+            contents.append([file.read_bytes() for file in files])
+        self.assertEqual(contents[0], contents[1])
+        self.assertEqual(self.peer_reads("three"), rows.to_pylist())
+
+    def test_a_large_row_group_is_written_in_several_rounds(self):
+        # The 40 MB of strings exceed the 32 MiB that a task buffers.
+        rows = pa.table({"id": range(10_000), "part": np.arange(10_000) % 2, "text": ["z" * 4000] * 10_000})
+        self.create("large", [ID, column("part", "long"), column("text", "string")], partitions=["part"])
+        adds = self.write_on(1, "large", rows, group_rows=10_000)
+        self.assertEqual([add["partitionValues"]["part"] for add in adds], ["0", "1", "0", "1"])
+        found = self.peer_reads("large", "SELECT id, part FROM t WHERE length(text) = 4000")
+        self.assertEqual(found, rows.select(["id", "part"]).to_pylist())
 
 
 class Features(DeltaCase):

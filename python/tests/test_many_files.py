@@ -1,4 +1,4 @@
-"""Tables of many Parquet files: the requests to an object store, changed files, and tables with sampled footers."""
+"""Tables of many Parquet files: the requests to an object store, changed files, sampled footers, paged file lists."""
 
 import contextlib
 import hashlib
@@ -6,8 +6,11 @@ import io
 import json
 import os
 import re
+import secrets
 import subprocess
 import threading
+import time
+import urllib.request
 from collections import Counter
 from urllib.parse import parse_qs, urlsplit
 
@@ -15,6 +18,7 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
+from deltalake import write_deltalake
 from mock_server import mock_server
 from program import PROGRAM, Case
 
@@ -39,12 +43,14 @@ class MockBucket:
     def __init__(self, list_etag=lambda etag: etag, before_data=lambda key: None):
         self.objects = {f"t/{index:03}.parquet": create_file(index) for index in range(FILES)}
         self.list_etag, self.before_data = list_etag, before_data
-        self.heads, self.footer_reads = [], []
+        self.heads, self.footer_reads, self.listings = [], [], []
 
     def etag(self, key):
         return f'"{hashlib.sha256(self.objects[key]).hexdigest()[:32]}"'
 
     def list(self, prefix):
+        self.listings.append(prefix)
+
         def entry(key):
             etag = self.list_etag(self.etag(key))
             size, time = len(self.objects[key]), "2026-01-01T00:00:00.250Z"
@@ -101,6 +107,7 @@ class ObjectStoreRequests(Case):
     def test_files_are_pinned_from_the_listing_and_footers_are_read_once_per_process(self):
         bucket = MockBucket()
         expected = self.fingerprint(bucket)
+        self.assertEqual(bucket.listings, ["t/"])
         self.assertEqual(set(bucket.heads), {min(bucket.objects), max(bucket.objects)})
         self.assertEqual(
             Counter(bucket.footer_reads), dict.fromkeys(bucket.objects, 2), "the coordinator and the worker"
@@ -116,6 +123,35 @@ class ObjectStoreRequests(Case):
                 bucket = MockBucket(list_etag)
                 self.assertEqual(self.fingerprint(bucket), expected)
                 self.assertEqual(len(set(bucket.heads)), files_with_head)
+
+    def create_delta_bucket(self, name, **options):
+        """Returns a bucket whose folder `t` is a Delta table of six files, and the keys of those files."""
+        bucket, table = MockBucket(**options), self.folder / name
+        for seed in range(6):
+            write_deltalake(table, pq.read_table(io.BytesIO(create_file(seed))), mode="append")
+        files = sorted(path for path in table.rglob("*") if path.is_file())
+        bucket.objects = {f"t/{path.relative_to(table)}": path.read_bytes() for path in files}
+        return bucket, [key for key in bucket.objects if key.endswith(".parquet")]
+
+    def test_the_files_of_a_delta_table_are_pinned_from_the_listing(self):
+        bucket, keys = self.create_delta_bucket("pinned")
+        expected = self.fingerprint(bucket)
+        self.assertEqual(set(bucket.heads) & set(keys), {keys[0], keys[-1]})
+
+        # A listing lacks the files that were committed after it.
+        bucket.heads, bucket.list_etag = [], lambda etag: None if etag == bucket.etag(keys[2]) else etag
+        self.assertEqual(self.fingerprint(bucket), expected)
+        self.assertEqual(set(bucket.heads) & set(keys), {keys[0], keys[2], keys[-1]})
+
+    def test_a_changed_file_of_a_delta_table_fails_the_job_even_with_the_size_in_the_log(self):
+        def replace(key):
+            if key == keys[3]:
+                bucket.objects[key] = original[:20] + bytes([original[20] ^ 1]) + original[21:]
+
+        bucket, keys = self.create_delta_bucket("changed", before_data=replace)
+        original = bucket.objects[keys[3]]
+        done = self.run_job(bucket, code=1)
+        self.assertIn(f"input changed: s3://lake/{keys[3]}", done.stdout + done.stderr)
 
     def test_one_thread_fetches_several_files_at_once(self):
         arrived, overlapped = threading.Event(), []
@@ -136,6 +172,88 @@ class ObjectStoreRequests(Case):
         bucket = MockBucket(before_data=replace)
         done = self.run_job(bucket, code=1)
         self.assertRegex(done.stdout + done.stderr, r"input changed: s3://lake/t/020\.parquet")
+
+
+class PagedFileLists(Case):
+    """A table of 300 files, which makes three pages. Every tenth file has two row groups, and one has no rows."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        (cls.folder / "t").mkdir()
+        rng, tables = np.random.default_rng(1), []
+        for index in range(300):
+            x = rng.normal(size=0 if index == 128 else 4)
+            tables.append(pa.table({"x": x, "y": 3 * x + rng.normal(size=len(x))}))
+            pq.write_table(tables[-1], cls.folder / f"t/{index:03}.parquet", row_group_size=4 if index % 10 else 3)
+        cls.rows = pa.concat_tables(tables).to_pandas()
+
+    def wait_for(self, condition):
+        deadline = time.monotonic() + 120
+        while not condition():
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.02)
+
+    def submit_to_one_worker(self, job):
+        """Runs a job on a standalone cluster, and returns the bytes of the documents that the worker fetched."""
+        environment = {"HOME": str(self.folder), "SHEAF_SECRET": secrets.token_hex(32)}
+        address, admin = self.folder / "address", self.folder / "admin"
+        (self.folder / "store").mkdir()
+        with contextlib.ExitStack() as stack:
+
+            def start(line):
+                command = [PROGRAM, *line.split(), "--allow", self.folder]
+                quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+                process = subprocess.Popen(command, env=environment, cwd=self.folder, **quiet)
+                stack.callback(process.wait)
+                stack.callback(process.kill)
+
+            ports = "--listen 127.0.0.1:0 --address-file address --admin 127.0.0.1:0 --admin-file admin"
+            start(f"coordinator --state state --store store {ports}")
+            self.wait_for(lambda: address.exists() and admin.exists())
+            start(f"worker --join {address.read_text()} --threads 1 --memory 512MiB --spill .")
+            command = [PROGRAM, "submit", job, "--addr", address.read_text().strip(), "--wait"]
+            done = subprocess.run(command, env=environment, cwd=self.folder, capture_output=True, timeout=300)
+            self.assertEqual(done.returncode, 0, done.stderr)
+            self.wait_for(lambda: not list(self.folder.glob("store/jobs/*/running.json")))
+            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with opener.open(f"http://{admin.read_text().strip()}/metrics") as page:
+                return float(re.search(r"^sheaf_document_bytes_sent_total (\S+)", page.read().decode(), re.M)[1])
+
+    def find_documents(self, prefix):
+        return [path for path in (self.folder / "store/objects").iterdir() if path.read_text().startswith(prefix)]
+
+    def test_all_stages_share_the_pages_and_cleaning_removes_them(self):
+        self.write(
+            "fit",
+            tables={"t": "t"},
+            prepare="SELECT * FROM t WHERE x > -1",
+            shard_rows=100,
+            columns={"target": "y"},
+            train={"algorithm": "linear_regression"},
+            write={"prepared": "kept"},
+            publish={"model": "line"},
+        )
+        fetched = self.submit_to_one_worker("fit.yaml")
+        kept = self.rows[self.rows.x > -1]
+        self.assertEqual(pq.read_table(self.folder / "kept").to_pydict(), kept.to_dict("list"))
+
+        pages, stages = self.find_documents('[{"path":'), self.find_documents('{"paged":')
+        self.assertEqual(sorted(len(json.loads(page.read_text())) for page in pages), [44, 128, 128])
+        self.assertGreaterEqual(len(stages), 4)
+        self.assertFalse([stage for stage in stages if "000.parquet" in stage.read_text()])
+        self.assertLess(fetched, 1.9 * sum(page.stat().st_size for page in pages))
+
+        self.sheaf("store clean --store store --min-age 1ms")
+        self.assertFalse([document for document in pages + stages if document.exists()])
+        self.sheaf("predict line@latest --store store --input t/007.parquet --to scores")
+        expected = np.polyval(np.polyfit(kept.x, kept.y, 1), self.rows.x[28:32])
+        np.testing.assert_allclose(pq.read_table(self.folder / "scores")["prediction"], expected, atol=1e-4)
+
+    def test_a_selective_filter_reads_all_pages(self):
+        self.write("few", tables={"t": "t"}, prepare="SELECT * FROM t WHERE x > 1.5", write={"prepared": "few"})
+        self.ask("run few.yaml --workers 2 --threads 1")
+        self.assertCountEqual(pq.read_table(self.folder / "few")["y"].to_pylist(), self.rows.y[self.rows.x > 1.5])
 
 
 class SampledFooters(Case):
