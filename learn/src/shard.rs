@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::algorithm::LearnError;
 use crate::entry::{packed, unpacked};
 
 /// Values that several shards may hold at once: a clone shares them, a change copies what is shared. It may be a part of what
@@ -390,6 +391,25 @@ impl Schema {
     /// Whether a column is hashed, or counts words.
     pub fn is_sparse(&self) -> bool {
         self.features.iter().any(|feature| feature.kind.is_sparse())
+    }
+
+    /// Returns the number of inputs that trees split on: one for each slot of a sparse feature, and one for each other feature.
+    pub fn count_inputs(&self) -> usize {
+        self.features.iter().map(|feature| if feature.kind.is_sparse() { feature.kind.width() } else { 1 }).sum()
+    }
+
+    /// Checks that the features are all sparse or all dense, as the named `learners` require.
+    ///
+    /// # Errors
+    /// There are features of both kinds.
+    pub fn check_unmixed(&self, learners: &str) -> Result<(), LearnError> {
+        let first = |is_sparse: bool| self.features.iter().find(|feature| feature.kind.is_sparse() == is_sparse);
+        let (Some(sparse), Some(dense)) = (first(true), first(false)) else { return Ok(()) };
+        Err(LearnError::Data(format!(
+            "feature `{}` is sparse and feature `{}` is not, but {learners} cannot combine the two kinds; \
+             drop one kind, pass categories without hashing them, or use a linear model",
+            sparse.name, dense.name
+        )))
     }
 
     /// Name of every slot in order, as coefficients report them.

@@ -5,7 +5,8 @@ use arrow::array::{ArrayRef, AsArray};
 use crate::features::FitError;
 use crate::features::run::Values;
 
-/// Parses a string column into sparse rows of `size` features. A null or empty string is the zero vector.
+/// Parses a string column into sparse rows of `size` features. A null or empty string is the zero vector, and the value
+/// `nan` is a missing value.
 pub(crate) fn parse(column: &str, array: &ArrayRef, size: u32) -> Result<Values, FitError> {
     let invalid = |problem: String| FitError::Data(format!("column `{column}`: {problem}"));
     let strings = array.as_string_opt::<i32>().ok_or_else(|| invalid("a sparse vector must be a string".into()))?;
@@ -32,7 +33,7 @@ fn parse_pair(pair: &str, size: u32) -> Result<(u32, f32), String> {
         Some((index, _)) if index >= size => {
             Err(format!("index {index} is out of range for a vector of size {size}; indices start at 0, so raise `size`"))
         }
-        Some((_, value)) if !value.is_finite() => Err(format!("the value in `{pair}` is not a finite 32-bit float")),
+        Some((_, value)) if value.is_infinite() => Err(format!("the value in `{pair}` is not a finite 32-bit float")),
         Some(entry) => Ok(entry),
     }
 }

@@ -55,6 +55,10 @@ impl Columns {
                 return Err(refused(refusal.message, refusal.hint));
             }
         };
+        if details.explain.is_some() && schema.is_sparse() && matches!(model.bare(), Model::Trees(_)) {
+            let message = "contributions are not available for trees over sparse features";
+            return Err(refused(message.into(), "remove `explain`, and use the model's importances instead".into()));
+        }
         let scores = model.outputs(schema);
         if let Some(error) = details.too_wide(schema.features.len() * scores) {
             return Err(refused(error.message, error.hint.unwrap_or_default()));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::gradient_boosting::{self, GAIN, LEAF, LEAVES, MONOTONE, SEED, TASKS, TREES, refuse_sparse};
+use super::gradient_boosting::{self, GAIN, LEAF, LEAVES, MONOTONE, SEED, TASKS, TREES, check_sparse_features};
 use super::logistic_regression::{CLASS_WEIGHT, class_weight};
 use super::scaling::ClassWeight;
 use crate::algorithm::LearnError;
@@ -15,13 +15,14 @@ use crate::kernels::Level;
 use crate::model::Task;
 use crate::parameter::{COUNT, FROM_0, Param, Range, SHARE, Unsaid, row};
 use crate::params::{Params, map_of, wrong};
-use crate::program::{Erased, Program, ProgramSpec};
+use crate::program::{Program, ProgramSpec};
 use crate::registry::{Entry, Kind};
 use crate::shard::Schema;
 use crate::trees::boosting::Boosting;
 use crate::trees::classes::MOST;
 use crate::trees::objective::{Objective, Shares, SquaredError};
 use crate::trees::params::{FOREIGN, Growth, MOST_DEPTH, MOST_LEAVES, MOST_TREES, settings};
+use crate::trees::sparse::algorithm::create_program;
 
 /// What tells one forest from another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,7 +114,7 @@ fn task(values: &BTreeMap<String, Value>) -> Option<Task> {
 
 /// A forest of a spec.
 pub(super) fn build(forest: Forest, spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    Ok(Box::new(Erased(from_params(forest, &map_of(&spec.params)?, &spec.schema, level)?)))
+    Ok(create_program(from_params(forest, &map_of(&spec.params)?, &spec.schema, level)?))
 }
 
 /// A forest with these parameters.
@@ -126,7 +127,7 @@ pub(super) fn from_params(
     let params = Params::new(values, if forest == Forest::Single { SINGLE } else { MANY })?;
     // What a forest has no parameter for is as in boosting.
     let params = params.or_as_in(gradient_boosting::PARAMS);
-    refuse_sparse(schema)?;
+    check_sparse_features(&params, schema)?;
     if params.get("task").is_none_or(Value::is_null) {
         let error = LearnError::param("task", "say `regression`, `binary` or `multiclass`");
         return Err(error.hint("it is never guessed"));
@@ -162,7 +163,7 @@ pub(super) fn from_params(
     // The mean over trees smooths already.
     settings.regularization.cat_l2 = 0.0;
     if params.get("colsample_bynode").is_none() && task != Task::Regression && forest != Forest::Single {
-        let features = schema.features.len().max(1) as f64;
+        let features = schema.count_inputs().max(1) as f64;
         settings.colsample_bynode = features.sqrt() / features;
     }
     let (classes, columns) = (schema.classes.len(), schema.features.len());

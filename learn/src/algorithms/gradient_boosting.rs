@@ -13,7 +13,7 @@ use crate::kernels::Level;
 use crate::model::Task;
 use crate::parameter::{ABOVE_0, COUNT, FROM_0, PART, Param, Range, SHARE, Unsaid, row};
 use crate::params::{Params, map_of, wrong};
-use crate::program::{Erased, Program, ProgramSpec};
+use crate::program::{Program, ProgramSpec};
 use crate::registry::{Entry, Kind};
 use crate::shard::Schema;
 use crate::trees::boosting::Boosting;
@@ -23,6 +23,7 @@ use crate::trees::objective::{
 };
 use crate::trees::outlook;
 use crate::trees::params::{FOREIGN, MOST_DEPTH, MOST_LEAVES, MOST_TREES, settings};
+use crate::trees::sparse::algorithm::create_program;
 
 /// How a learner of other tools is written, of classes and of numbers.
 pub(super) const CLASSES: &str = "with `task: binary` or `task: multiclass`";
@@ -155,7 +156,7 @@ pub(super) const SEED: Param = row("seed", Range::Whole(0, u64::MAX), Unsaid::De
 /// A parameter is not what it should be, or the schema has a column that trees cannot read.
 pub fn from_params(params: &BTreeMap<String, Value>, schema: &Schema, level: Level) -> Result<Boosting, LearnError> {
     let params = Params::new(params, PARAMS)?;
-    refuse_sparse(schema)?;
+    check_sparse_features(&params, schema)?;
     let objective = objective(&params, schema.classes.len())?;
     let class_weight = match (objective, params.get("class_weight")) {
         (Objective::Binary(_) | Objective::Multiclass(_), _) => class_weight(&params, &schema.classes)?,
@@ -184,14 +185,15 @@ pub fn loss_at(algorithm: &str, params: &BTreeMap<String, Value>, metric: &str, 
     crate::metrics::as_loss(metric, value, objective(&Params::new(params, PARAMS).ok().filter(|_| is_steady)?, 0).ok()?)
 }
 
-/// Columns of many sparse slots are not trees' to read yet.
-pub fn refuse_sparse(schema: &Schema) -> Result<(), LearnError> {
-    match schema.features.iter().find(|feature| feature.kind.is_sparse()) {
-        None => Ok(()),
-        Some(feature) => Err(LearnError::Data(format!(
-            "column `{}` has sparse slots, which trees do not read: leave categories as they are, trees take them themselves; words are for linear models",
-            feature.name
-        ))),
+/// Checks that trees with these parameters can read the sparse features of the schema, if it has any.
+pub(super) fn check_sparse_features(params: &Params<'_>, schema: &Schema) -> Result<(), LearnError> {
+    schema.check_unmixed("trees")?;
+    let is_set = |name: &&str| params.get(name).is_some_and(|value| !value.is_null());
+    match ["monotone", "interactions"].into_iter().find(is_set) {
+        Some(name) if schema.is_sparse() => {
+            Err(LearnError::param(name, "constraints are not supported with sparse features").hint("remove this parameter"))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -289,7 +291,7 @@ fn task(params: &BTreeMap<String, Value>) -> Option<Task> {
 }
 
 fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    Ok(Box::new(Erased(from_params(&map_of(&spec.params)?, &spec.schema, level)?)))
+    Ok(create_program(from_params(&map_of(&spec.params)?, &spec.schema, level)?))
 }
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {

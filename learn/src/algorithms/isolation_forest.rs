@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::gradient_boosting::refuse_sparse;
 use crate::algorithm::LearnError;
 use crate::isolation::forest::IsolationForest;
 use crate::kernels::Level;
@@ -56,7 +55,7 @@ const FOREIGN: &[(&str, &str)] = &[
 
 fn from_params(values: &BTreeMap<String, Value>, schema: &Schema) -> Result<IsolationForest, LearnError> {
     let params = Params::new(values, PARAMS)?;
-    refuse_sparse(schema)?;
+    schema.check_unmixed("isolation forests")?;
     let forest = IsolationForest {
         seed: seed(&params)?,
         trees: params.whole("trees")?,

@@ -117,12 +117,7 @@ fn hidden(params: &Params<'_>) -> Result<Vec<u32>, LearnError> {
 fn from_params(values: &BTreeMap<String, Value>, schema: &Schema, level: Level) -> Result<Mlp, LearnError> {
     let params = Params::new(values, PARAMS)?;
     let task = task(&params)?;
-    if let Some(feature) = schema.features.iter().find(|f| f.kind.is_sparse()) {
-        return Err(LearnError::Data(format!(
-            "column `{}` has sparse slots, which networks do not read: leave categories as they are, they take them themselves; words are for linear models",
-            feature.name
-        )));
-    }
+    schema.check_unmixed("networks")?;
     let class_weight = match (task, params.get("class_weight")) {
         (Task::Regression, None | Some(Value::Null)) => ClassWeight::None,
         (Task::Regression, Some(value)) => {

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::points::{Block, Centres, Space, not_below_zero, point, square};
+use super::points::{Block, Centres, PointBlock, Space, not_below_zero, square};
 use crate::algorithm::Merge;
 use crate::kernels::level::Kernel;
 use crate::kernels::{Design, LANES, Level, Vector};
@@ -44,12 +44,12 @@ impl Merge for Assigned {
 }
 
 impl Assigned {
-    fn is_far(&self, square: f64) -> bool {
+    pub(super) fn is_far(&self, square: f64) -> bool {
         self.far.len() < FAR || self.far.last().is_some_and(|(last, _)| square > *last)
     }
 
     #[cold]
-    fn keep(&mut self, square: f64, point: Vec<f64>) {
+    pub(super) fn keep(&mut self, square: f64, point: Vec<f64>) {
         let place = self.far.partition_point(|(other, _)| *other >= square);
         self.far.insert(place, (square, point));
         self.far.truncate(FAR);
@@ -84,6 +84,9 @@ pub(super) fn assign(
 ) -> Assigned {
     let width = design.width;
     assert!(space.width() == width && width > 0, "as many slots as the space has");
+    if design.is_all_sparse() {
+        return super::sparse::assign(design, weight, centres, origin);
+    }
     let moved: Vec<f64> = centres.chunks_exact(width).flat_map(|centre| centre.iter().zip(origin).map(|(c, o)| c - o)).collect();
     let count = moved.len() / width;
     if known.centres.len() != moved.len() || known.rows.len() != design.rows {
@@ -295,7 +298,7 @@ impl Assign<'_> {
                 }
             }
             if weight > 0.0 && self.out.is_far(square) {
-                self.out.keep(square, point(points, self.origin, lane));
+                self.out.keep(square, PointBlock::Dense(points).point(self.origin, lane));
             }
         }
     }

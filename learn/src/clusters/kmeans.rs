@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::assign::{Assigned, Known, add, assign};
 use super::model::ClusterModel;
-use super::points::{Space, nearest, point, square};
+use super::points::{Space, nearest, square};
 use super::seeds::{Draw, centres, move_to_means};
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress, Report};
 use crate::algorithms::scaling::numeric_slots;
@@ -195,17 +195,17 @@ impl KMeans {
                 let row = at + lane;
                 let weight = weight.map_or(1.0, |weight| weight[row]);
                 let far = if round == 0 { 1.0 } else { local.nearest[row].1 };
-                out.draw.offer(weight * far, stream.uniform(row as u128), || point(block, &origin, lane));
+                out.draw.offer(weight * far, stream.uniform(row as u128), || block.point(&origin, lane));
                 if round > 0 {
                     continue;
                 }
                 out.weight += weight;
                 out.bad_weights += u64::from(!(weight.is_finite() && weight >= 0.0));
-                for ((line, sum), bad) in block.iter().zip(&mut out.sums).zip(&mut out.bad) {
-                    *sum += weight * line[lane];
-                    out.squares += weight * line[lane] * line[lane];
-                    *bad += u64::from(!line[lane].is_finite());
-                }
+                block.for_each_coordinate(lane, |slot, value| {
+                    out.sums[slot] += weight * value;
+                    out.squares += weight * value * value;
+                    out.bad[slot] += u64::from(!value.is_finite());
+                });
             }
         });
         Ok(Partial::Draw(Box::new(out)))
@@ -222,7 +222,7 @@ impl KMeans {
             Space::of(&self.schema).each_block(self.level, &design, (&[], &vec![0.0; width]), |at, rows, block, _| {
                 for (lane, (place, _)) in local.nearest[at..at + rows].iter().enumerate() {
                     let (sums, weight) = (&mut sums[*place as usize * width..][..width], weight(at + lane));
-                    sums.iter_mut().zip(block.iter()).for_each(|(sum, line)| *sum += weight * line[lane]);
+                    block.for_each_coordinate(lane, |slot, value| sums[slot] += weight * value);
                 }
             });
         }

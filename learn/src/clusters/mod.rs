@@ -5,3 +5,4 @@ pub mod kmeans;
 pub mod model;
 pub(crate) mod points;
 mod seeds;
+mod sparse;

@@ -15,6 +15,33 @@ const AHEAD: usize = 16 * LANES;
 /// A block of rows: for every slot a number a row.
 pub(crate) type Block = [[f64; LANES]];
 
+/// The points of a block of rows.
+#[derive(Clone, Copy)]
+pub(crate) enum PointBlock<'a> {
+    /// All coordinates, less the origin.
+    Dense(&'a Block),
+    /// The rows from `first` on of a design whose columns are all sparse.
+    Sparse { design: &'a Design<'a>, first: usize },
+}
+
+impl PointBlock<'_> {
+    /// Calls `visit` with the slot and the value of each coordinate of a row. It may skip zeros.
+    #[inline(always)]
+    pub(crate) fn for_each_coordinate(self, lane: usize, mut visit: impl FnMut(usize, f64)) {
+        match self {
+            Self::Dense(block) => block.iter().enumerate().for_each(|(slot, line)| visit(slot, line[lane])),
+            Self::Sparse { design, first } => design.for_each_entry(first + lane, visit),
+        }
+    }
+
+    /// Returns the point of a row.
+    pub(crate) fn point(self, origin: &[f64], lane: usize) -> Vec<f64> {
+        let mut point = origin.to_vec();
+        self.for_each_coordinate(lane, |slot, value| point[slot] += value);
+        point
+    }
+}
+
 /// What turns stored columns into points.
 pub(crate) struct Space {
     shift: Vec<f64>,
@@ -54,10 +81,13 @@ impl Space {
         level: Level,
         design: &Design<'_>,
         (centres, origin): (&[f64], &[f64]),
-        with: impl FnMut(usize, usize, &Block, &[[f64; LANES]]),
+        with: impl FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]]),
     ) {
         assert!(design.width == self.width() && design.width > 0, "as many slots as the space has");
         let centres = Centres::new(centres, origin);
+        if design.is_all_sparse() {
+            return super::sparse::each_block(design, &centres, with);
+        }
         level.run(Blocks { space: self, design, origin, centres, with });
     }
 
@@ -130,6 +160,11 @@ impl Centres {
         Self { count, width, packed, halves }
     }
 
+    /// Returns the coordinates of a group of centres in one slot.
+    pub(super) fn coordinates(&self, group: usize, slot: usize) -> [f64; Self::SIDE_BY_SIDE] {
+        self.packed[group * self.width + slot]
+    }
+
     /// ‖c‖²/2 − x·c of a block and all centres.
     #[inline(always)]
     pub(super) fn each<V: Vector>(&self, block: &Block, out: &mut [[[f64; LANES]; Self::SIDE_BY_SIDE]]) {
@@ -148,7 +183,7 @@ struct Blocks<'a, F> {
     with: F,
 }
 
-impl<F: FnMut(usize, usize, &Block, &[[f64; LANES]])> Kernel for Blocks<'_, F> {
+impl<F: FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]])> Kernel for Blocks<'_, F> {
     type Output = ();
 
     #[inline(always)]
@@ -170,7 +205,7 @@ impl<F: FnMut(usize, usize, &Block, &[[f64; LANES]])> Kernel for Blocks<'_, F> {
                     square[lane] = not_below_zero(norms[lane] + 2.0 * square[lane]);
                 }
             }
-            (self.with)(at, rows, &block, &squares[..self.centres.count]);
+            (self.with)(at, rows, PointBlock::Dense(&block), &squares[..self.centres.count]);
         }
     }
 }
@@ -220,11 +255,6 @@ pub(crate) fn nearest(squares: &[[f64; LANES]]) -> ([u32; LANES], [f64; LANES]) 
         }
     }
     (at, least)
-}
-
-/// The point of one row of a block.
-pub(crate) fn point(block: &Block, origin: &[f64], lane: usize) -> Vec<f64> {
-    block.iter().zip(origin).map(|(line, origin)| line[lane] + origin).collect()
 }
 
 /// Squared distance of two points.

@@ -80,11 +80,22 @@ pub(super) fn centres(
     if weights.iter().filter(|weight| **weight > 0.0).count() < k {
         return None;
     }
-    let points = Points { all: points, weights, width };
+    // A slot that is 0 in all points changes no distance, and most slots of a few sparse rows are.
+    let is_used = |slot: &usize| *slot == 0 || points[*slot..].iter().step_by(width).any(|x| x.to_bits() != 0);
+    let used: Vec<usize> = (0..width).filter(is_used).collect();
+    let compact: Vec<f64> = points.chunks_exact(width).flat_map(|point| used.iter().map(|slot| point[*slot])).collect();
+    let expand = |centres: Vec<f64>| {
+        let mut out = vec![0.0; k * width];
+        for (out, centre) in out.chunks_exact_mut(width).zip(centres.chunks_exact(used.len())) {
+            used.iter().zip(centre).for_each(|(slot, x)| out[*slot] = *x);
+        }
+        out
+    };
+    let points = Points { all: &compact, weights, width: used.len() };
     let tries = (WORK / (weights.len() * k * width).max(1)).clamp(starts, TRIES.max(starts));
     let mut found: Vec<(f64, Vec<f64>)> = (0..tries as u64).map(|attempt| points.cluster(k, seed, attempt)).collect();
     found.sort_by(|a, b| a.0.total_cmp(&b.0));
-    Some(found.into_iter().take(starts).map(|(_, centres)| centres).collect())
+    Some(found.into_iter().take(starts).map(|(_, centres)| expand(centres)).collect())
 }
 
 /// Moves each point that has a weight to its weighted sum divided by that.

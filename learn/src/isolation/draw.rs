@@ -25,13 +25,20 @@ pub struct Drawn {
     pub shard: u32,
     /// Its place in the shard.
     pub row: u32,
-    /// A value a feature: the bits of a number rounded up to f32, or the slot of a category.
+    /// A value a feature: the bits of a number rounded up to f32, or the slot of a category. For sparse features, the slot
+    /// and the bits of each stored entry, in the order of the slots.
     pub values: Vec<u32>,
 }
 
 impl Drawn {
     fn key(&self) -> (u64, u32, u32) {
         (self.number, self.shard, self.row)
+    }
+
+    /// Returns the bits of the value in a slot of a sparse row.
+    pub(super) fn sparse_value(&self, slot: u32) -> u32 {
+        let (entries, _) = self.values.as_chunks::<2>();
+        entries.binary_search_by_key(&slot, |entry| entry[0]).map_or(0.0_f32.to_bits(), |at| entries[at][1])
     }
 }
 
@@ -119,6 +126,14 @@ fn keep_smallest(rows: &mut Vec<Drawn>, size: usize) {
 
 /// The values of a row.
 fn values(schema: &Schema, shard: &EncodedShard, row: usize) -> Vec<u32> {
+    if schema.is_sparse() {
+        let (mut out, mut first) = (Vec::new(), 0);
+        for (column, feature) in shard.columns.iter().zip(&schema.features) {
+            out.extend(column.entries(row).into_iter().flat_map(|(slot, value)| [first + slot, bits(f64::from(value))]));
+            first += feature.kind.width() as u32;
+        }
+        return out;
+    }
     let of = |(column, kind): (&Column, &FeatureKind)| match (column, kind) {
         (Column::F32(x), _) => bits(f64::from(x[row])),
         (Column::F64(x), _) => bits(x[row]),

@@ -21,6 +21,8 @@ use super::rank::{Counts, Search};
 const STEP_BYTES: usize = 16 << 20;
 /// Most bytes of the rows of the trees that must be gathered together.
 const MOST_BYTES: usize = 64 << 20;
+/// The number of entries that a sparse row is assumed to have when steps are sized.
+const ASSUMED_ENTRIES: usize = 256;
 
 /// An isolation forest to be fitted.
 #[derive(Debug, Clone)]
@@ -109,7 +111,9 @@ impl Merge for Partial {
 impl IsolationForest {
     /// Bytes of the rows of a tree, as they travel, about.
     fn tree_bytes(&self) -> usize {
-        self.max_samples as usize * (24 + 5 * self.schema.features.len())
+        let values =
+            if self.schema.is_sparse() { 2 * self.schema.width().min(ASSUMED_ENTRIES) } else { self.schema.features.len() };
+        self.max_samples as usize * (24 + 5 * values)
     }
 
     /// Trees whose rows one step gathers.
@@ -127,7 +131,7 @@ impl IsolationForest {
         if bytes <= MOST_BYTES {
             return Ok(());
         }
-        let (rows, features) = (self.max_samples, self.schema.features.len());
+        let (rows, features) = (self.max_samples, self.schema.count_inputs());
         let message = format!("{rows} rows of {features} features a tree are too many to gather");
         Err(LearnError::param("max_samples", message).hint("lower it"))
     }
@@ -199,8 +203,8 @@ impl IsolationForest {
         let first = state.trees.len() as u32;
         let asked = self.batch().min(self.trees.saturating_sub(first)) as usize;
         let size = sample.rows.min(u64::from(self.max_samples)) as usize;
-        let features = self.schema.features.len();
-        let whole = |tree: &Vec<Drawn>| tree.len() == size && tree.iter().all(|row| row.values.len() == features);
+        let (features, is_sparse) = (self.schema.features.len(), self.schema.is_sparse());
+        let whole = |tree: &Vec<Drawn>| tree.len() == size && tree.iter().all(|row| is_sparse || row.values.len() == features);
         sample.size == self.max_samples && sample.trees.len() == asked && sample.trees.iter().all(whole)
     }
 

@@ -51,6 +51,7 @@ pub fn grow(rules: Rules<'_>, number: u32, rows: &[Drawn]) -> Tree {
     let stream = |purpose| Stream::new(rules.seed, purpose, u64::from(number), 0);
     let mut growing = Growing {
         rules,
+        is_sparse: rules.schema.is_sparse(),
         features: features(rules, stream("isolation features")),
         nodes: stream("isolation nodes"),
         sides: stream("isolation categories"),
@@ -64,8 +65,11 @@ pub fn grow(rules: Rules<'_>, number: u32, rows: &[Drawn]) -> Tree {
 
 /// The features that a tree sees.
 fn features(rules: Rules<'_>, stream: Stream) -> Vec<u32> {
-    let count = rules.schema.features.len();
+    let count = rules.schema.count_inputs();
     let wanted = ((count as f64 * rules.max_features) as usize).clamp(1.min(count), count);
+    if wanted == count {
+        return (0..count as u32).collect();
+    }
     let mut order: Vec<(u64, u32)> = (0..count as u32).map(|j| (stream.bits(u128::from(j)), j)).collect();
     order.sort_unstable();
     let mut out: Vec<u32> = order[..wanted].iter().map(|(_, j)| *j).collect();
@@ -75,6 +79,8 @@ fn features(rules: Rules<'_>, stream: Stream) -> Vec<u32> {
 
 struct Growing<'a> {
     rules: Rules<'a>,
+    /// Whether the features are the slots of sparse vectors.
+    is_sparse: bool,
     features: Vec<u32>,
     nodes: Stream,
     sides: Stream,
@@ -149,7 +155,8 @@ impl Growing<'_> {
     }
 
     fn value(&self, row: u32, feature: u32) -> u32 {
-        self.rows[row as usize].values[feature as usize]
+        let row = &self.rows[row as usize];
+        if self.is_sparse { row.sparse_value(feature) } else { row.values[feature as usize] }
     }
 
     /// 64 random bits of a node.
@@ -159,15 +166,17 @@ impl Growing<'_> {
 
     /// A split by a feature that tells the rows apart; `None` where none does.
     fn split(&self, rows: &[u32], id: u64) -> Option<Split> {
+        if rows.windows(2).all(|pair| self.rows[pair[0] as usize].values == self.rows[pair[1] as usize].values) {
+            return None;
+        }
         let mut left = self.features.clone();
         let mut draw = 0;
-        while rows.len() > 1 && !left.is_empty() {
+        while !left.is_empty() {
             let feature = left.swap_remove(below(self.bits(id, draw), left.len()));
             draw += 1;
-            let split = match &self.rules.schema.features[feature as usize].kind {
-                FeatureKind::Numeric { .. } => self.split_numbers(rows, id, feature),
-                _ => self.split_categories(rows, id, feature),
-            };
+            let is_numeric =
+                self.is_sparse || matches!(self.rules.schema.features[feature as usize].kind, FeatureKind::Numeric { .. });
+            let split = if is_numeric { self.split_numbers(rows, id, feature) } else { self.split_categories(rows, id, feature) };
             if split.is_some() {
                 return split;
             }

@@ -80,6 +80,28 @@ impl<'a> Design<'a> {
         Ok(Self { terms, rows: rows.len(), width: slot })
     }
 
+    /// Whether there are columns, and all of them are sparse.
+    pub(crate) fn is_all_sparse(&self) -> bool {
+        !self.terms.is_empty() && self.terms.iter().all(|(_, term)| term.is_sparse())
+    }
+
+    /// Calls `visit` with the slot and the value of each stored entry in the sparse columns of a row, in the order of the slots.
+    #[inline]
+    pub(crate) fn for_each_entry(&self, row: usize, mut visit: impl FnMut(usize, f64)) {
+        let own = |offsets: &[u32]| offsets[row] as usize..offsets[row + 1] as usize;
+        for &(first, term) in &self.terms {
+            match term {
+                Term::Sparse { offsets, entries, .. } => {
+                    entries[own(offsets)].iter().for_each(|entry| visit(first + entry.slot(), entry.value()));
+                }
+                Term::Packed { offsets, entries, .. } => {
+                    entries[own(offsets)].iter().for_each(|entry| visit(first + entry.slot(), entry.value()));
+                }
+                Term::F32(_) | Term::F64(_) | Term::Code { .. } => {}
+            }
+        }
+    }
+
     /// The design of some of its rows.
     pub fn slice(&self, rows: Range<usize>) -> Design<'a> {
         let terms = self.terms.iter().map(|(slot, term)| (*slot, cut(term, &rows))).collect();

@@ -10,7 +10,7 @@ use super::MetricsOutput;
 use super::scoring::Segments;
 use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
 use crate::clusters::model::ClusterModel;
-use crate::clusters::points::{Space, nearest};
+use crate::clusters::points::{PointBlock, Space, nearest};
 use crate::kernels::{Design, Level};
 use crate::shard::{EncodedShard, Schema, Segment};
 use crate::statistics::PerSegment;
@@ -120,10 +120,20 @@ impl ClusterMetrics {
                 out.weights[cluster] += weight;
                 out.squares[cluster] += square * weight;
                 let own = cluster * width..(cluster + 1) * width;
+                let PointBlock::Dense(block) = block else {
+                    block.for_each_coordinate(lane, |slot, value| out.sums[own.start + slot] += weight * value);
+                    continue;
+                };
                 let sums = out.sums[own.clone()].iter_mut().zip(&self.centres[own]).zip(block).zip(&origin);
                 sums.for_each(|(((sum, centre), line), origin)| *sum += weight * (line[lane] - (centre - origin)));
             }
         });
+        if design.is_all_sparse() {
+            // The sums are relative to the centres, which sparse rows subtract once for all rows.
+            for ((sums, centre), weight) in out.sums.chunks_mut(width).zip(self.centres.chunks(width)).zip(&out.weights) {
+                sums.iter_mut().zip(centre).for_each(|(sum, centre)| *sum -= weight * centre);
+            }
+        }
         Ok(out)
     }
 

@@ -211,7 +211,7 @@ impl Mlp {
             factors = scaling.class_weight.unwrap_or([1.0; 2]).to_vec();
         }
         factors.iter_mut().for_each(|factor| *factor *= rows / all);
-        let numeric = numeric_slots(&self.schema);
+        let numeric = if self.schema.is_sparse() { vec![true; self.schema.width()] } else { numeric_slots(&self.schema) };
         let of_numbers = |values: &[f64]| values.iter().zip(&numeric).filter(|(_, numeric)| **numeric).map(|(x, _)| *x).collect();
         let scales = Scales { centre: of_numbers(&scaling.centre), factor: of_numbers(&scaling.factor) };
         let mut target = [0.0, 1.0];

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::sparse::SparseInputs;
+use crate::kernels::Design;
 use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
 
 /// What numeric features are less, and multiplied with then, as their columns are stored.
@@ -24,15 +26,25 @@ pub struct Inputs {
     pub numbers: Vec<f32>,
     /// Categories of each; what has no slot is above them all.
     pub codes: Vec<u32>,
+    /// The entries of sparse features. There are no numbers or categories then.
+    pub sparse: Option<SparseInputs>,
 }
 
 impl Inputs {
     /// Some rows of a shard that follows the schema.
     pub fn read(schema: &Schema, scales: &Scales, shard: &EncodedShard, rows: Range<usize>) -> Self {
+        if schema.is_sparse() {
+            let design = Design::new(schema, shard, rows).unwrap_or_else(|e| panic!("encoded for another model: {e}"));
+            return Self { rows: design.rows, sparse: Some(SparseInputs::read(&design, scales)), ..Self::default() };
+        }
         let numeric = scales.centre.len();
         let categories = schema.features.len() - numeric;
-        let mut out =
-            Self { rows: rows.len(), numbers: vec![0.0; rows.len() * numeric], codes: vec![u32::MAX; rows.len() * categories] };
+        let mut out = Self {
+            rows: rows.len(),
+            numbers: vec![0.0; rows.len() * numeric],
+            codes: vec![u32::MAX; rows.len() * categories],
+            sparse: None,
+        };
         let (mut number, mut category) = (0, 0);
         for (feature, column) in schema.features.iter().zip(&shard.columns) {
             match (&feature.kind, column) {
@@ -66,7 +78,12 @@ impl Inputs {
             out
         }
         let (numbers, codes) = (self.width(self.numbers.len()), self.width(self.codes.len()));
-        Self { rows: places.len(), numbers: of(&self.numbers, numbers, places), codes: of(&self.codes, codes, places) }
+        Self {
+            rows: places.len(),
+            numbers: of(&self.numbers, numbers, places),
+            codes: of(&self.codes, codes, places),
+            sparse: self.sparse.as_ref().map(|sparse| sparse.pick(places)),
+        }
     }
 
     fn width(&self, all: usize) -> usize {
@@ -75,6 +92,6 @@ impl Inputs {
 
     /// Bytes on the heap.
     pub fn bytes(&self) -> usize {
-        4 * (self.numbers.len() + self.codes.len())
+        4 * (self.numbers.len() + self.codes.len()) + self.sparse.as_ref().map_or(0, SparseInputs::bytes)
     }
 }

@@ -14,6 +14,7 @@ mod pass;
 mod replicas;
 mod rows;
 pub mod shape;
+pub mod sparse;
 
 pub use fit::Mlp;
 pub use model::NetworkModel;

@@ -62,9 +62,15 @@ impl Score for Opened {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let (mut trace, mut out) = (Trace::default(), Vec::with_capacity(rows.len() * self.outputs));
         let [centre, size] = self.target;
+        // Sparse rows are small, and each read of them passes over all slots.
+        let sparse = self.schema.is_sparse().then(|| Inputs::read(&self.schema, &self.scales, shard, rows.clone()));
         for from in rows.clone().step_by(BLOCK) {
             let block = from..rows.end.min(from + BLOCK);
-            self.network.forward(&Inputs::read(&self.schema, &self.scales, shard, block.clone()), None, &mut trace);
+            let inputs = match &sparse {
+                Some(all) => all.pick(&block.clone().map(|row| (row - rows.start) as u32).collect::<Vec<_>>()),
+                None => Inputs::read(&self.schema, &self.scales, shard, block.clone()),
+            };
+            self.network.forward(&inputs, None, &mut trace);
             for (row, scores) in block.zip(trace.outputs().chunks_exact(self.outputs)) {
                 let offset = shard.offset.as_ref().map_or(0.0, |offset| offset[row]);
                 out.extend(scores.iter().map(|score| {
@@ -89,6 +95,7 @@ impl Kind for NetworkModel {
 
     fn check(&self, schema: &Schema) -> Result<(), LearnError> {
         let damaged = |what: &str| Err(LearnError::Data(format!("the model is damaged: {what}")));
+        schema.check_unmixed("networks")?;
         let shape = self.shape(schema);
         if self.embeddings.len() != shape.embeddings.len() || self.scales.centre.len() != shape.numeric {
             return damaged("its schema has other features");

@@ -39,7 +39,12 @@ impl Network {
     /// A network with these parameters; `learns`: whether it also goes back.
     pub fn new(level: Level, shape: &Shape, parameters: &[f32], learns: bool) -> Self {
         let weights = |layer: &super::shape::Layer| Matrix::of_rows(&parameters[layer.weights.clone()], layer.outputs);
-        let forward = shape.layers.iter().map(|layer| Packed::new(level, weights(layer), layer.inputs, layer.outputs)).collect();
+        // Sparse inputs read the weights of the first layer in place.
+        let pack = |(number, layer): (usize, &super::shape::Layer)| match number == 0 && shape.is_sparse {
+            true => Packed::new(level, Matrix::of_rows(&[], 0), 0, 0),
+            false => Packed::new(level, weights(layer), layer.inputs, layer.outputs),
+        };
+        let forward = shape.layers.iter().enumerate().map(pack).collect();
         // Nobody asks for the gradients of numbers that go in.
         let first = usize::from(shape.embeddings.is_empty());
         let turned = |(number, layer): (usize, &super::shape::Layer)| match number < first {
@@ -60,7 +65,10 @@ impl Network {
             let (before, after) = trace.values.split_at_mut(number + 1);
             let out = &mut after[0];
             begin(out, rows.rows, &self.parameters[layer.biases.clone()]);
-            gemm(Matrix::of_rows(&before[number], layer.inputs), &self.forward[number], rows.rows, out);
+            match rows.sparse.as_ref().filter(|_| number == 0) {
+                Some(sparse) => sparse.multiply(&self.parameters[layer.weights.clone()], layer.outputs, out),
+                None => gemm(Matrix::of_rows(&before[number], layer.inputs), &self.forward[number], rows.rows, out),
+            }
             if number < last {
                 activate(self.shape.activation, out, &mut trace.kept[number]);
                 if let Some((dropout, places)) = dropout {
@@ -101,9 +109,13 @@ impl Network {
         sums: &mut [f32],
     ) {
         for (number, layer) in self.shape.layers.iter().enumerate().rev() {
-            let into = Matrix::of_rows(&trace.values[number], layer.inputs);
-            let packed = Packed::new(self.level, Matrix::of_rows(&gradients, layer.outputs), rows.rows, layer.outputs);
-            gemm(into.transposed(), &packed, layer.inputs, &mut sums[layer.weights.clone()]);
+            if let Some(sparse) = rows.sparse.as_ref().filter(|_| number == 0) {
+                sparse.add_gradients(&gradients, layer.outputs, &mut sums[layer.weights.clone()]);
+            } else {
+                let into = Matrix::of_rows(&trace.values[number], layer.inputs);
+                let packed = Packed::new(self.level, Matrix::of_rows(&gradients, layer.outputs), rows.rows, layer.outputs);
+                gemm(into.transposed(), &packed, layer.inputs, &mut sums[layer.weights.clone()]);
+            }
             for row in gradients.chunks_exact(layer.outputs) {
                 sums[layer.biases.clone()].iter_mut().zip(row).for_each(|(sum, g)| *sum += g);
             }
@@ -158,6 +170,7 @@ mod tests {
                 rows: 6,
                 numbers: (0..12).map(|i| (i * 5 % 11) as f32 / 4.0 - 1.2).collect(),
                 codes: vec![0, 2, u32::MAX, 1, 1, 0],
+                sparse: None,
             };
             let (dropout, places) = (Dropout { share: 0.3, seed: 5, epoch: 0, shard: 1 }, [3, 1, 4, 15, 9, 2]);
             let level = Level::detect();

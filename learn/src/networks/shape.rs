@@ -55,8 +55,10 @@ pub struct Layer {
 /// A network without its numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shape {
-    /// Numeric features.
+    /// Numeric features, or the slots of sparse features.
     pub numeric: usize,
+    /// Whether the features are sparse.
+    pub is_sparse: bool,
     /// Tables of the others, in the order of the schema.
     pub embeddings: Vec<Embedding>,
     /// Hidden layers, and the one of the outputs.
@@ -89,7 +91,7 @@ impl Shape {
                     embeddings.push(Embedding { slots: names.len(), dimensions, at });
                     at += names.len() * dimensions;
                 }
-                _ => numeric += 1,
+                kind => numeric += kind.width(),
             }
         }
         let mut inputs = numeric + embeddings.iter().map(|table| table.dimensions).sum::<usize>();
@@ -100,7 +102,7 @@ impl Shape {
             layers.push(Layer { inputs, outputs, weights, biases });
             inputs = outputs;
         }
-        Self { numeric, embeddings, layers, activation, parameters: at }
+        Self { numeric, is_sparse: schema.is_sparse(), embeddings, layers, activation, parameters: at }
     }
 
     /// Numbers that the first layer reads.

@@ -73,6 +73,16 @@ impl Batch {
         Self { trees, range: 0, window: Vec::new(), owners: Vec::new(), remote: None }
     }
 
+    /// Returns the trees.
+    pub(super) fn trees(&self) -> &[Growing] {
+        &self.trees
+    }
+
+    /// Returns the trees to a caller that answers their questions itself.
+    pub(super) fn trees_mut(&mut self) -> &mut [Growing] {
+        &mut self.trees
+    }
+
     /// Number of trees.
     pub fn len(&self) -> usize {
         self.trees.len()

@@ -58,7 +58,8 @@ impl Boosting {
 
     /// Bins and base are made when nothing is asked of the rows any more.
     pub(super) fn begin_unless_asking(&self, state: &mut State) -> Result<Progress, LearnError> {
-        if state.search.is_none() && self.next_columns(state).is_empty() {
+        // Sparse features have a sample of their own, which comes last.
+        if state.search.is_none() && self.next_columns(state).is_empty() && !self.schema.is_sparse() {
             self.begin(state)?;
         }
         Ok(Progress::Continue)
@@ -98,6 +99,12 @@ impl Boosting {
             bins.features.append(&mut columns);
         }
         bins.features.append(&mut more);
+        self.begin_with_bins(state, bins)
+    }
+
+    /// Stores the bins, and computes the base score and the class weights from the survey.
+    pub(super) fn begin_with_bins(&self, state: &mut State, bins: Bins) -> Result<(), LearnError> {
+        let Some(survey) = &state.survey else { return Err(LearnError::Data("a sample came before the survey".into())) };
         let class_weight = self.class_factors(survey);
         let base = match state.quantile {
             Some(quantile) => vec![quantile],

@@ -9,6 +9,7 @@ use crate::kernels::{Level, Vector};
 use crate::shard::Column;
 
 use super::CELLS;
+use super::sparse::columns::SparseColumns;
 
 /// Values that are binned side by side.
 const LANES: usize = 16;
@@ -21,6 +22,8 @@ pub struct Bins {
     pub features: Vec<FeatureBins>,
     /// The features that the last columns belong to, ascending.
     pub more: Vec<u32>,
+    /// Present if the features are sparse. The columns are then some of their slots.
+    pub sparse: Option<SparseColumns>,
 }
 
 impl Bins {
@@ -29,8 +32,11 @@ impl Bins {
         self.features.len() - self.more.len()
     }
 
-    /// The feature that a column belongs to.
+    /// Returns the feature that a column belongs to, or its slot if the features are sparse.
     pub fn source(&self, column: u32) -> u32 {
+        if let Some(sparse) = &self.sparse {
+            return sparse.slots[column as usize];
+        }
         let more = (column as usize).checked_sub(self.sources()).and_then(|at| self.more.get(at));
         more.copied().unwrap_or(column)
     }

@@ -11,6 +11,7 @@ use super::grown::{Grown, Rule, Split, split_of};
 use super::histogram::{Histogram, Pair};
 use super::params::Regularization;
 use super::partial::LeafSum;
+use super::sparse::histogram::SparseHistogram;
 use super::split::{Candidate, Scale, Sides, Whole, drawn, missing_side, next_to_middle};
 use super::sums::Sums;
 
@@ -20,11 +21,13 @@ pub const MOST: usize = 1 << 13;
 
 /// The rows of a node by their classes.
 #[derive(Debug)]
-pub enum Node {
+pub enum Node<'a> {
     /// Few rows, each with its class in place of a gradient.
     Rows(Few),
     /// Sums of each class.
     Cells(Vec<Sums>),
+    /// The sums of all classes over sparse features.
+    Sparse(&'a SparseHistogram),
 }
 
 /// Rows of a class in a bin.
@@ -35,7 +38,7 @@ struct Entry {
     weight: u64,
 }
 
-impl Node {
+impl Node<'_> {
     /// From a histogram for each class.
     pub fn new(histograms: Vec<Histogram>) -> Self {
         let sums: Vec<Sums> = histograms.into_iter().map(Histogram::into_sums).collect();
@@ -57,6 +60,7 @@ impl Node {
     fn weights(&self, classes: usize) -> Vec<u64> {
         match self {
             Node::Cells(sums) => sums.iter().map(|sums| sums.total()[1] as u64).collect(),
+            Node::Sparse(histogram) => histogram.totals().iter().map(|total| total[1] as u64).collect(),
             Node::Rows(few) => {
                 let mut out = vec![0; classes];
                 few.words().iter().step_by(few.stride()).for_each(|&word| out[class_of(word)] += u64::from(word as u32));
@@ -66,9 +70,12 @@ impl Node {
     }
 
     /// What a feature's bins have, in any order.
-    fn entries(&self, feature: usize, out: &mut Vec<Entry>) {
+    fn entries(&self, bins: &Bins, feature: usize, out: &mut Vec<Entry>) {
         out.clear();
         match self {
+            Node::Sparse(histogram) => {
+                histogram.for_each_weight(bins, feature as u32, |bin, class, weight| out.push(Entry { bin, class, weight }));
+            }
             Node::Rows(few) => {
                 let entry = |(bin, word): (u8, u64)| Entry { bin, class: class_of(word) as u32, weight: u64::from(word as u32) };
                 out.extend(few.column(feature).map(entry));
@@ -165,13 +172,13 @@ pub struct Search<'a> {
     rules: &'a Regularization,
     bins: &'a Bins,
     known: Known,
-    node: &'a Node,
+    node: &'a Node<'a>,
     weights: Vec<u64>,
 }
 
 impl<'a> Search<'a> {
     /// Of so many classes.
-    pub fn new(rules: &'a Regularization, bins: &'a Bins, known: Known, node: &'a Node, classes: usize) -> Self {
+    pub fn new(rules: &'a Regularization, bins: &'a Bins, known: Known, node: &'a Node<'a>, classes: usize) -> Self {
         Self { rules, bins, known, node, weights: node.weights(classes) }
     }
 
@@ -199,7 +206,7 @@ impl<'a> Search<'a> {
         let mut parted = Parted { all: &self.weights, total, least: sides.least, worth, left, sum: 0, squares: 0, rest: 0 };
         let (mut entries, mut best): (_, Option<Candidate>) = (Vec::new(), None);
         for &feature in features {
-            self.node.entries(feature as usize - self.known.first, &mut entries);
+            self.node.entries(self.bins, feature as usize - self.known.first, &mut entries);
             let found = match (&self.bins.features[feature as usize], bits(feature)) {
                 (FeatureBins::Numeric { places, .. }, Some(bits)) => drawn_threshold(&mut parted, &entries, places, bits),
                 (FeatureBins::Numeric { edges, places }, None) => {

@@ -24,16 +24,28 @@ struct Run {
 /// # Panics
 /// If `most` or `least_rows` is 0.
 pub fn bins_of(sorted: &[u64], most: usize, least_rows: usize) -> FeatureBins {
+    bins_of_runs(runs(sorted.iter().map(|&key| value_of(key))), sorted.len(), most, least_rows)
+}
+
+/// Returns the same bins as [`bins_of`] for a sample of ascending nonzero values and a number of zeros.
+pub(super) fn bins_with_zeros(sorted: &[f64], zeros: usize, most: usize, least_rows: usize) -> FeatureBins {
+    let mut runs = runs(sorted.iter().copied());
+    if zeros > 0 {
+        runs.insert(runs.partition_point(|run| run.high < 0.0), Run { low: 0.0, high: 0.0, rows: zeros });
+    }
+    bins_of_runs(runs, sorted.len() + zeros, most, least_rows)
+}
+
+fn bins_of_runs(mut runs: Vec<Run>, rows: usize, most: usize, least_rows: usize) -> FeatureBins {
     assert!(most > 0 && least_rows > 0, "at least a bin, and a row");
-    let mut runs = runs(sorted.iter().map(|&key| value_of(key)));
     let mut ends: Vec<usize> = (1..runs.len()).collect();
     // How far off the middle of a gap a threshold may be to be an f32 number.
     let mut off = OFF;
     if runs.len() > most {
-        if let Some(narrow) = narrow(&runs, sorted.len() / most) {
+        if let Some(narrow) = narrow(&runs, rows / most) {
             (runs, off) = (narrow, 1.0);
         }
-        ends = greedy(&runs, sorted.len(), most.min(sorted.len() / least_rows).max(1));
+        ends = greedy(&runs, rows, most.min(rows / least_rows).max(1));
     }
     let edges = ends.iter().map(|&end| between(runs[end - 1].high, runs[end].low, off)).collect();
     let starts = std::iter::once(0).chain(ends.iter().copied());

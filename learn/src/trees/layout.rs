@@ -3,10 +3,11 @@
 use std::ops::Range;
 
 use crate::algorithm::LearnError;
-use crate::kernels::Level;
+use crate::kernels::{Design, Level};
 use crate::shard::{EncodedShard, Schema};
 
 use super::bins::{Bins, bin_column};
+use super::sparse::layout::SparseBins;
 
 /// Features of a word.
 pub const PER_WORD: usize = 8;
@@ -39,6 +40,8 @@ pub struct Binned {
     stride: usize,
     lines: Vec<Line>,
     columns: Vec<u8>,
+    /// The bins of sparse features. There are no dense ones then.
+    sparse: Option<SparseBins>,
 }
 
 impl Binned {
@@ -47,6 +50,9 @@ impl Binned {
     /// # Errors
     /// The shard does not follow the schema.
     pub fn new(level: Level, schema: &Schema, bins: &Bins, shard: &EncodedShard, rows: usize) -> Result<Self, LearnError> {
+        if let Some(columns) = &bins.sparse {
+            return Ok(Self::from_sparse(rows, SparseBins::new(&Design::new(schema, shard, 0..rows)?, bins, columns)));
+        }
         let features = bins.features.len();
         let mut columns = vec![0; rows * features];
         for (j, feature) in bins.features.iter().enumerate() {
@@ -72,7 +78,17 @@ impl Binned {
                 transpose(group, rows, first..rows.min(first + TILE_ROWS), w, stride, &mut lines);
             }
         }
-        Self { rows, features, stride, lines, columns }
+        Self { rows, features, stride, lines, columns, sparse: None }
+    }
+
+    /// Wraps the bins of sparse features.
+    pub(super) fn from_sparse(rows: usize, sparse: SparseBins) -> Self {
+        Self { rows, features: 0, stride: 0, lines: Vec::new(), columns: Vec::new(), sparse: Some(sparse) }
+    }
+
+    /// Returns the bins of sparse features.
+    pub(super) fn sparse(&self) -> Option<&SparseBins> {
+        self.sparse.as_ref()
     }
 
     /// Number of rows.
@@ -113,7 +129,7 @@ impl Binned {
 
     /// Bytes on the heap.
     pub fn bytes(&self) -> usize {
-        self.lines.len() * 64 + self.columns.len()
+        self.lines.len() * 64 + self.columns.len() + self.sparse.as_ref().map_or(0, SparseBins::bytes)
     }
 }
 

@@ -18,6 +18,7 @@ use super::partial::{Extent, LeafSum};
 use super::renewal::{Counts, Sought};
 use super::scored::Scored;
 use super::slopes::NEAREST;
+use super::sparse::histogram::SparseHistogram;
 
 /// What is the same for all shards.
 #[derive(Debug, Clone, Copy)]
@@ -154,6 +155,25 @@ impl Local {
                 }
             }
         }
+    }
+
+    /// Returns the histograms of the parts' nodes over sparse features, or `None` before [`Local::advance_to_splits`].
+    pub(super) fn build_sparse_histograms(
+        &self,
+        classes: usize,
+        shard: &EncodedShard,
+        parts: &[Part],
+    ) -> Option<Vec<SparseHistogram>> {
+        let ready = self.ready.as_ref()?;
+        let (sparse, target) = (ready.binned.sparse()?, shard.target.as_ref()?);
+        let class_of = |row: usize| if classes > 1 { target[row] as u32 } else { 0 };
+        let mut out = Vec::new();
+        for part in parts {
+            let work = ready.bench.of(part.tree as usize)?;
+            let build = |node: &u32| sparse.build_histogram(work.partition.node(*node as usize), &work.pairs, classes, class_of);
+            out.extend(part.nodes.iter().map(build));
+        }
+        Some(out)
     }
 
     /// Adds rows and weights of the classes in the parts' leaves, after [`Local::advance_to_splits`].

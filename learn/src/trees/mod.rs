@@ -14,6 +14,7 @@
 //! * beside the usual: [`renewal`] (leaves that are quantiles of residuals), [`dropout`] (trees that are left out for a while)
 //! * what is left: [`grown`] (in bins, what workers apply) and [`tree`] (in values, what a model keeps);
 //!   rows meet them as [`compared`] has both, many at once in a [`sieve`]
+//! * features that are sparse vectors: [`sparse`]
 //! * models of other libraries that add up f32 numbers: [`single`]
 //! * beside predictions: [`importance`], [`shap`]
 //! * gradients: [`slopes`] of rows, [`queries`] of rankings
@@ -58,6 +59,7 @@ pub mod shap;
 mod sieve;
 pub(crate) mod single;
 pub mod slopes;
+pub mod sparse;
 pub mod split;
 pub mod sums;
 pub mod survey;

@@ -19,6 +19,7 @@ use super::numbers::Numbers;
 use super::objective::{Link, Objective};
 use super::sieve::{LEAST_ROWS, Sieves};
 use super::single;
+use super::sparse::predict::SparseScorer;
 use super::tree::Tree;
 
 /// Values that are scored side by side.
@@ -94,7 +95,8 @@ impl TreeModel {
     /// # Errors
     /// It does not.
     pub fn check(&self, schema: &Schema) -> Result<(), LearnError> {
-        let (features, classes) = (schema.features.len(), schema.classes.len());
+        schema.check_unmixed("trees")?;
+        let (features, classes) = (schema.count_inputs(), schema.classes.len());
         if self.outputs() != if self.task == Task::Multiclass { classes } else { 1 } {
             let outputs = self.outputs();
             return Err(LearnError::Data(format!("the model has {outputs} scores a row, its schema has {classes} classes")));
@@ -113,6 +115,9 @@ impl TreeModel {
     /// # Panics
     /// If the shard does not follow the schema that the model was checked against.
     pub fn scores(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>, trees: usize) -> Vec<f64> {
+        if schema.is_sparse() {
+            return SparseScorer::new(self, schema, trees).margins(shard, rows);
+        }
         Opened::new(self, Level::detect(), schema, trees).margins(shard, rows)
     }
 
@@ -122,6 +127,9 @@ impl TreeModel {
     /// As [`TreeModel::scores`].
     pub fn leaves(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<u32> {
         let count = self.trees.len();
+        if schema.is_sparse() {
+            return SparseScorer::new(self, schema, count).leaves(shard, rows);
+        }
         let mut out = vec![0; rows.len() * count];
         let compared = Compared::new(self, self.trees.len(), schema.features.len());
         let walkers: Vec<Walker> = compared.trees.iter().map(Walker::new).collect();
@@ -239,13 +247,22 @@ impl Kind for TreeModel {
     }
 
     fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score> {
+        if schema.is_sparse() {
+            return Box::new(SparseScorer::new(self, schema, self.trees.len()));
+        }
         Box::new(Opened::new(self, level, schema, self.trees.len()))
     }
 
     fn importances(&self, schema: &Schema) -> Option<BTreeMap<String, Importance>> {
-        let all = importance(self, schema.features.len());
-        let named = schema.features.iter().map(|feature| feature.name.clone()).zip(all);
-        Some(named.filter(|(_, importance)| importance.splits > 0).collect())
+        let mut all = importance(self, schema.count_inputs()).into_iter();
+        let mut named = BTreeMap::new();
+        for feature in &schema.features {
+            let is_sparse = feature.kind.is_sparse();
+            let own = all.by_ref().take(if is_sparse { feature.kind.width() } else { 1 }).enumerate();
+            let name = |slot: usize| if is_sparse { feature.slot_name(slot) } else { feature.name.clone() };
+            named.extend(own.filter(|(_, importance)| importance.splits > 0).map(|(slot, importance)| (name(slot), importance)));
+        }
+        Some(named)
     }
 }
 

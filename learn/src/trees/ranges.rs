@@ -331,25 +331,25 @@ pub fn histogram_features(settings: &Settings, bins: &Bins, tree: u32) -> Featur
 }
 
 /// What a node draws but for its columns.
-struct Draws<'a> {
+pub(super) struct Draws<'a> {
     settings: &'a Settings,
     thresholds: Stream,
     lots: Stream,
 }
 
 impl<'a> Draws<'a> {
-    fn new(settings: &'a Settings, tree: u32, node: u32) -> Self {
+    pub fn new(settings: &'a Settings, tree: u32, node: u32) -> Self {
         let stream = |what: &str| Stream::new(settings.seed, what, settings.drawn(tree), u64::from(node));
         Self { settings, thresholds: stream("threshold"), lots: stream("equal splits") }
     }
 
     /// The bits by which a feature's only threshold is drawn.
-    fn threshold(&self, feature: u32) -> Option<u64> {
+    pub fn threshold(&self, feature: u32) -> Option<u64> {
         self.settings.random_thresholds.then(|| self.thresholds.bits(u128::from(feature)))
     }
 
     /// In small nodes many features part the rows in the same way: were it always the first, trees would be alike.
-    fn lot(&self, feature: u32) -> u64 {
+    pub fn lot(&self, feature: u32) -> u64 {
         if self.settings.forest && self.settings.trees > 1 { self.lots.bits(u128::from(feature)) } else { 0 }
     }
 }

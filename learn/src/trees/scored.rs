@@ -19,9 +19,11 @@ use super::layout::Binned;
 use super::local::Context;
 use super::model::TreeModel;
 use super::partial::Extent;
+use super::partition::Partition;
 use super::queries::{NO_QUERY, Rows, query_slopes};
 use super::sieve::Sieve;
 use super::slopes::{Known, Slope, Summary, slopes};
+use super::sparse::layout::SparseBins;
 use super::survey::is_usable;
 use super::work::{Bench, BenchHeader};
 
@@ -48,6 +50,7 @@ pub(super) struct Scored {
 struct ScoredHeader {
     rows: usize,
     features: usize,
+    is_sparse: bool,
     trees: usize,
     has_earlier: bool,
     lost_round: Option<usize>,
@@ -76,13 +79,17 @@ impl Scored {
     /// Returns the sections to spill: the bins, which never change, then the arrays that change once per tree, and last
     /// the row partitions, which change with every split.
     pub(super) fn save(&self) -> Vec<StateSection<'_>> {
-        let mut sections = vec![StateSection::constant(self.binned.columns())];
+        let mut sections = vec![match self.binned.sparse() {
+            Some(sparse) => StateSection::constant(sparse.entries()),
+            None => StateSection::constant(self.binned.columns()),
+        }];
         sections.extend(self.earlier.as_deref().map(StateSection::constant));
         sections.extend([StateSection::array(&self.scores), StateSection::array(&self.slopes)]);
         sections.extend(self.lost.as_ref().map(|(_, lost)| StateSection::array(lost)));
         let header = ScoredHeader {
             rows: self.binned.rows(),
             features: self.binned.features(),
+            is_sparse: self.binned.sparse().is_some(),
             trees: self.trees,
             has_earlier: self.earlier.is_some(),
             lost_round: self.lost.as_ref().map(|(round, _)| *round),
@@ -95,8 +102,11 @@ impl Scored {
 
     /// Restores the state from the sections of [`Scored::save`].
     pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
-        let ScoredHeader { rows, features, trees, has_earlier, lost_round, sloped, bench } = sections.header()?;
-        let binned = Binned::from_columns(rows, features, sections.array()?);
+        let ScoredHeader { rows, features, is_sparse, trees, has_earlier, lost_round, sloped, bench } = sections.header()?;
+        let binned = match is_sparse {
+            true => Binned::from_sparse(rows, SparseBins::from_entries(rows, sections.array()?)),
+            false => Binned::from_columns(rows, features, sections.array()?),
+        };
         let earlier = has_earlier.then(|| sections.array()).transpose()?;
         let (scores, slopes) = (sections.array()?, sections.array()?);
         let lost = lost_round.map(|round| sections.array().map(|lost| (round, lost))).transpose()?;
@@ -325,7 +335,7 @@ impl<'a> Added<'a> {
             tree,
             factor,
             split_of: tree.split_of(),
-            sieve: Sieve::of_grown(tree, bins, factor),
+            sieve: if bins.sparse.is_some() { None } else { Sieve::of_grown(tree, bins, factor) },
         })
     }
 
@@ -339,6 +349,18 @@ impl<'a> Added<'a> {
 
     /// To those of some rows, one by one.
     fn walk(&self, binned: &Binned, rows: impl Iterator<Item = usize>, scores: &mut [f64]) {
+        if let Some(sparse) = binned.sparse() {
+            let rows: Vec<u16> = rows.map(|row| row as u16).collect();
+            if rows.is_empty() {
+                return;
+            }
+            let mut partition = Partition::new(rows);
+            sparse.apply_splits(self.level, self.bins, &self.tree.splits, &mut partition);
+            for (leaf, _) in self.split_of.iter().enumerate().filter(|(_, split)| split.is_none()) {
+                partition.node(leaf).iter().for_each(|&row| scores[usize::from(row)] += self.tree.values[leaf] * self.factor);
+            }
+            return;
+        }
         for row in rows {
             scores[row] += self.tree.values[leaf_of(&self.tree.splits, &self.split_of, self.bins, binned, row)] * self.factor;
         }

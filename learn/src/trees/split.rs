@@ -209,7 +209,7 @@ pub struct Sides {
     /// The node's own worth.
     pub parent: f64,
     /// What a split must gain more than.
-    floor: f64,
+    pub(super) floor: f64,
     l1: f64,
     l2: f64,
     bounds: [f64; 2],
@@ -366,7 +366,13 @@ fn numeric(level: Level, sides: &Sides, cells: Cells<'_>, places: &[f64], monoto
 }
 
 /// What [`numeric`] finds, from the bins that have rows, ascending, with their sums.
-fn numeric_of_few(sides: &Sides, met: &[(u8, Pair)], places: &[f64], monotone: i8, only: Option<u64>) -> Option<Found> {
+pub(super) fn numeric_of_few(
+    sides: &Sides,
+    met: &[(u8, Pair)],
+    places: &[f64],
+    monotone: i8,
+    only: Option<u64>,
+) -> Option<Found> {
     let count = places.len();
     let (numbers, missing) = match met.split_last() {
         Some((&(bin, sums), numbers)) if usize::from(bin) == count => (numbers, Some(sums)),

@@ -41,7 +41,7 @@ pub struct Survey {
     pub validation: ExactSum,
     /// Validation rows.
     pub validation_rows: u64,
-    /// Rows of each slot of a feature; empty for numbers.
+    /// Rows of each slot of a feature; empty for numbers. A sparse feature has one count, that of its entries.
     pub slots: Vec<Vec<u64>>,
 }
 
@@ -268,6 +268,11 @@ pub(crate) fn check_shape(schema: &Schema, shard: &EncodedShard) -> Result<(), L
             (Column::F32(x), FeatureKind::Numeric { .. }) if x.len() == shard.rows => continue,
             (Column::F64(x), FeatureKind::Numeric { .. }) if x.len() == shard.rows => continue,
             (Column::Code(x), FeatureKind::Slots { .. }) if x.len() == shard.rows => continue,
+            (Column::Sparse { offsets, .. } | Column::Packed { offsets, .. }, kind)
+                if kind.is_sparse() && offsets.len() == shard.rows + 1 =>
+            {
+                continue;
+            }
             (Column::Bytes { .. }, _) => "text cannot be learnt from; encode it (one_hot, hash) or drop it",
             _ => "its encoding does not fit the schema",
         };
@@ -277,6 +282,9 @@ pub(crate) fn check_shape(schema: &Schema, shard: &EncodedShard) -> Result<(), L
 }
 
 fn count_slots(kind: &FeatureKind, column: &Column, rows: &std::ops::Range<usize>) -> Vec<u64> {
+    if let Column::Sparse { offsets, .. } | Column::Packed { offsets, .. } = column {
+        return vec![u64::from(offsets[rows.end] - offsets[rows.start])];
+    }
     let (FeatureKind::Slots { names }, Column::Code(codes)) = (kind, column) else { return Vec::new() };
     let mut out = vec![0; names.len()];
     for &code in &codes[rows.clone()] {

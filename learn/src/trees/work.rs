@@ -35,6 +35,11 @@ pub(super) struct Work {
 impl Work {
     /// Applies the splits that it lacks.
     fn apply(&mut self, level: Level, bins: &Bins, binned: &Binned, splits: &[Split]) {
+        if let Some(sparse) = binned.sparse() {
+            sparse.apply_splits(level, bins, &splits[self.splits..], &mut self.partition);
+            self.splits = splits.len();
+            return;
+        }
         let cut = |&Split { node, feature, rule, .. }: &Split| {
             let feature = feature as usize;
             Cut { node: node as usize, column: binned.column(feature), rule, missing: bins.features[feature].missing() }

@@ -41,7 +41,9 @@ pub struct ExportError(String);
 impl ExportError {
     /// A column of anonymous slots has no place in a table of numbers.
     pub fn hashed(column: &str) -> Self {
-        Self(format!("feature `{column}` is hashed to sparse slots; encode it by one_hot, or train without it"))
+        Self(format!(
+            "feature `{column}` is hashed or a sparse vector, and exports take only dense inputs; train on dense columns, such as those of one_hot"
+        ))
     }
 
     /// There is no input.
@@ -104,6 +106,9 @@ pub fn export(artifact: &Artifact) -> Result<Vec<u8>, ExportError> {
         let kind = artifact.model.bare().kind_name().to_lowercase();
         return Err(ExportError(format!("models of {kind} have no form there; `sheaf predict` scores rows by them")));
     };
+    if let Some(feature) = schema.features.iter().find(|feature| feature.kind.is_sparse()) {
+        return Err(ExportError::hashed(&feature.name));
+    }
     let (mut graph, elements) = (Graph::default(), form.elements());
     let doc = "numbers as they are, categories as their code, NaN where missing; columns in the order of `sheaf.features`";
     let features = graph.input("features", form.given(), schema.features.len(), doc);

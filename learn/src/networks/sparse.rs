@@ -1,0 +1,84 @@
+//! The first layer of a network whose features are all sparse.
+//!
+//! Inputs are standardized as dense ones are, so an absent entry becomes `-centre * factor` instead of 0. That value is the same
+//! in all rows. The layer applies it once per block, and then adds the differences of the stored entries.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::inputs::Scales;
+use crate::kernels::Design;
+
+/// Standardized sparse rows.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SparseInputs {
+    /// The standardized value of a zero in each slot.
+    zeros: Arc<[f32]>,
+    /// The slot of each entry, and its standardized value minus that of a zero.
+    entries: Vec<(u32, f32)>,
+    /// The entries of each row.
+    rows: Vec<Range<usize>>,
+}
+
+fn add_scaled(sums: &mut [f32], factor: f32, values: &[f32]) {
+    sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += factor * value);
+}
+
+impl SparseInputs {
+    /// Standardizes the rows of a design.
+    pub(super) fn read(design: &Design<'_>, scales: &Scales) -> Self {
+        let zeros = scales.centre.iter().zip(&scales.factor).map(|(centre, factor)| (-centre * factor) as f32).collect();
+        let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(design.rows));
+        for row in 0..design.rows {
+            let start = entries.len();
+            design.for_each_entry(row, |slot, value| entries.push((slot as u32, (value * scales.factor[slot]) as f32)));
+            rows.push(start..entries.len());
+        }
+        entries.shrink_to_fit();
+        Self { zeros, entries, rows }
+    }
+
+    /// Returns the rows at some positions, in that order.
+    pub(super) fn pick(&self, places: &[u32]) -> Self {
+        let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(places.len()));
+        for &place in places {
+            let start = entries.len();
+            entries.extend_from_slice(&self.entries[self.rows[place as usize].clone()]);
+            rows.push(start..entries.len());
+        }
+        Self { zeros: Arc::clone(&self.zeros), entries, rows }
+    }
+
+    /// Returns the size on the heap.
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&*self.zeros) + size_of_val(self.entries.as_slice()) + size_of_val(self.rows.as_slice())
+    }
+
+    /// Adds the product of the rows and the layer's weights, which have `outputs` values per slot, to `out`.
+    pub(super) fn multiply(&self, weights: &[f32], outputs: usize, out: &mut [f32]) {
+        let mut of_zeros = vec![0.0; outputs];
+        for (zero, weights) in self.zeros.iter().zip(weights.chunks_exact(outputs)).filter(|(zero, _)| **zero != 0.0) {
+            add_scaled(&mut of_zeros, *zero, weights);
+        }
+        for (row, out) in self.rows.iter().zip(out.chunks_exact_mut(outputs)) {
+            add_scaled(out, 1.0, &of_zeros);
+            for &(slot, value) in &self.entries[row.clone()] {
+                add_scaled(out, value, &weights[slot as usize * outputs..][..outputs]);
+            }
+        }
+    }
+
+    /// Adds the gradients of the layer's weights to `sums`, given those of its `outputs` outputs for each row.
+    pub(super) fn add_gradients(&self, gradients: &[f32], outputs: usize, sums: &mut [f32]) {
+        let mut total = vec![0.0; outputs];
+        for (row, gradients) in self.rows.iter().zip(gradients.chunks_exact(outputs)) {
+            add_scaled(&mut total, 1.0, gradients);
+            for &(slot, value) in &self.entries[row.clone()] {
+                add_scaled(&mut sums[slot as usize * outputs..][..outputs], value, gradients);
+            }
+        }
+        for (zero, sums) in self.zeros.iter().zip(sums.chunks_exact_mut(outputs)).filter(|(zero, _)| **zero != 0.0) {
+            add_scaled(sums, *zero, &total);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The bins of sparse features, computed from a sample of their stored entries.
+
+use serde::{Deserialize, Serialize};
+
+use crate::algorithm::LearnError;
+use crate::kernels::Design;
+use crate::shard::{EncodedShard, Schema, Segment};
+use crate::trees::bins::{self, Bins, FeatureBins};
+use crate::trees::edges::{ROWS, bins_with_zeros};
+use crate::trees::params::Settings;
+use crate::trees::sample::{self, Keys, SAMPLE, chosen};
+use crate::trees::survey::Survey;
+
+/// The number of entries that the sample aims at. It also bounds the number of bins of all slots together.
+const SAMPLE_ENTRIES: u64 = 1 << 22;
+
+/// The slots that have bins. A slot whose sampled values are all equal has none, because it cannot be split.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct SparseColumns {
+    /// The slot of each column of bins, in ascending order.
+    pub slots: Vec<u32>,
+    /// The number of slots in the schema.
+    pub width: u32,
+    /// The number of bins of all columns.
+    pub bin_count: u64,
+}
+
+/// The stored entries of the sampled rows.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EntrySample {
+    rows: u64,
+    /// Each key has a slot in its upper half and the key of a value in its lower half.
+    entries: Keys,
+}
+
+/// Returns the number of stored entries in the training rows.
+pub(super) fn count_entries(survey: &Survey) -> u64 {
+    survey.slots.iter().flatten().sum()
+}
+
+/// Returns the threshold of [`chosen`] that keeps both the rows and the entries of the sample within their limits.
+pub(super) fn sample_threshold(survey: &Survey) -> Option<u64> {
+    sample::threshold(survey.rows.max(count_entries(survey).div_ceil(SAMPLE_ENTRIES / SAMPLE)))
+}
+
+/// Returns the bin of a value.
+pub(super) fn find_bin(bins: &FeatureBins, value: f64) -> u8 {
+    match bins {
+        FeatureBins::Numeric { edges, .. } if !value.is_nan() => edges.partition_point(|edge| *edge < value) as u8,
+        _ => bins.missing(),
+    }
+}
+
+impl EntrySample {
+    /// Samples the training rows of a shard.
+    pub(super) fn draw(schema: &Schema, shard: &EncodedShard, seed: u64, threshold: Option<u64>) -> Result<Self, LearnError> {
+        let design = Design::new(schema, shard, shard.range(Segment::Train))?;
+        let rows = chosen(seed, shard.index, design.rows, threshold);
+        let mut entries = Keys::default();
+        for &row in &rows {
+            design.for_each_entry(row as usize, |slot, value| {
+                if value != 0.0 {
+                    entries.keys.push(((slot as u64) << 32) | u64::from(bins::key_of(value as f32)));
+                }
+            });
+        }
+        Ok(Self { rows: rows.len() as u64, entries })
+    }
+
+    /// Adds the sample of other shards.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.rows += other.rows;
+        self.entries.merge(other.entries);
+    }
+
+    /// Computes the bins that dense columns with the same values have.
+    pub(super) fn into_bins(self, settings: &Settings, width: u32) -> Bins {
+        let least_rows = if settings.regularization.min_samples_leaf as usize >= ROWS { ROWS } else { 1 };
+        let (mut features, mut columns) = (Vec::new(), SparseColumns { width, ..SparseColumns::default() });
+        for entries in self.entries.sorted().chunk_by(|a, b| a >> 32 == b >> 32) {
+            let values = entries.iter().map(|key| f64::from(bins::value_of(*key as u32)));
+            let values: Vec<f64> = values.filter(|value| !value.is_nan()).collect();
+            let zeros = (self.rows as usize).saturating_sub(entries.len());
+            let own = bins_with_zeros(&values, zeros, settings.max_bins, least_rows);
+            let has_missing = values.len() < entries.len();
+            if own.count() > 1 || has_missing {
+                columns.slots.push((entries[0] >> 32) as u32);
+                columns.bin_count += own.count() as u64;
+                features.push(own);
+            }
+        }
+        Bins { features, more: Vec::new(), sparse: Some(columns) }
+    }
+}

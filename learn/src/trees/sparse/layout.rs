@@ -1,0 +1,150 @@
+//! The binned entries of a shard, stored by column for partitions and large nodes, and by row for small nodes.
+
+use crate::kernels::{Design, Level};
+use crate::trees::bins::Bins;
+use crate::trees::grown::Split;
+use crate::trees::histogram::{Pair, unpack};
+use crate::trees::partition::{Cut, Partition};
+
+use super::columns::{SparseColumns, find_bin};
+use super::histogram::{SparseCell, SparseHistogram, add_pair};
+
+/// A node with more than one in this many of the shard's entries is summed by a scan of all entries, which needs no sort.
+const SCAN_RATIO: usize = 12;
+
+/// The entries of a shard that are not in the bin of zero. A cell id is `column << 8 | bin`.
+#[derive(Debug)]
+pub(in crate::trees) struct SparseBins {
+    /// `cell id << 16 | row` for every entry, in ascending order.
+    by_column: Vec<u64>,
+    /// The cell ids of row `i` are `by_row[offsets[i]..offsets[i + 1]]`.
+    by_row: Vec<u32>,
+    offsets: Vec<usize>,
+}
+
+fn cell_id(entry: u64) -> u32 {
+    (entry >> 16) as u32
+}
+
+fn row_of(entry: u64) -> usize {
+    usize::from(entry as u16)
+}
+
+impl SparseBins {
+    /// Bins the rows of a design.
+    pub fn new(design: &Design<'_>, bins: &Bins, columns: &SparseColumns) -> Self {
+        let mut entries = Vec::new();
+        for row in 0..design.rows {
+            design.for_each_entry(row, |slot, value| {
+                let Ok(column) = columns.slots.binary_search(&(slot as u32)) else { return };
+                let bin = find_bin(&bins.features[column], value);
+                if bin != find_bin(&bins.features[column], 0.0) {
+                    entries.push(((column as u64) << 24) | (u64::from(bin) << 16) | row as u64);
+                }
+            });
+        }
+        entries.sort_unstable();
+        entries.shrink_to_fit();
+        Self::from_entries(design.rows, entries)
+    }
+
+    /// Builds the layout by row from [`SparseBins::entries`], which is all that is spilled.
+    pub fn from_entries(rows: usize, by_column: Vec<u64>) -> Self {
+        let mut offsets = vec![0; rows + 1];
+        by_column.iter().for_each(|&entry| offsets[row_of(entry) + 1] += 1);
+        (0..rows).for_each(|row| offsets[row + 1] += offsets[row]);
+        let (mut next, mut by_row) = (offsets.clone(), vec![0; by_column.len()]);
+        for &entry in &by_column {
+            by_row[next[row_of(entry)]] = cell_id(entry);
+            next[row_of(entry)] += 1;
+        }
+        Self { by_column, by_row, offsets }
+    }
+
+    /// Returns all entries in the order of their columns.
+    pub fn entries(&self) -> &[u64] {
+        &self.by_column
+    }
+
+    /// Returns the size on the heap.
+    pub fn bytes(&self) -> usize {
+        size_of_val(self.by_column.as_slice()) + size_of_val(self.by_row.as_slice()) + size_of_val(self.offsets.as_slice())
+    }
+
+    fn rows(&self) -> usize {
+        self.offsets.len() - 1
+    }
+
+    fn row(&self, row: u16) -> &[u32] {
+        &self.by_row[self.offsets[usize::from(row)]..self.offsets[usize::from(row) + 1]]
+    }
+
+    /// Applies splits to a partition. Only one column is expanded at a time.
+    pub fn apply_splits(&self, level: Level, bins: &Bins, splits: &[Split], partition: &mut Partition) {
+        let mut column = Vec::new();
+        for split in splits {
+            let (feature, id) = (&bins.features[split.feature as usize], u64::from(split.feature));
+            column.clear();
+            column.resize(self.rows(), find_bin(feature, 0.0));
+            let first = self.by_column.partition_point(|entry| entry >> 24 < id);
+            for &entry in self.by_column[first..].iter().take_while(|entry| **entry >> 24 == id) {
+                column[row_of(entry)] = cell_id(entry) as u8;
+            }
+            let cut = Cut { node: split.node as usize, column: &column, rule: split.rule, missing: feature.missing() };
+            partition.grow(level, &[cut]);
+        }
+    }
+
+    /// Sums the rounded gradients of a node's rows, separately for each of `classes` classes. A repeated row counts each time.
+    pub fn build_histogram(
+        &self,
+        rows: &[u16],
+        pairs: &[u64],
+        classes: usize,
+        class_of: impl Fn(usize) -> u32,
+    ) -> SparseHistogram {
+        let mut totals: Vec<Pair> = vec![[0; 2]; classes];
+        let mut entries = 0;
+        for &row in rows {
+            add_pair(&mut totals[class_of(usize::from(row)) as usize], unpack(pairs[usize::from(row)]));
+            entries += self.row(row).len();
+        }
+        let cells = if entries * SCAN_RATIO > self.by_column.len() {
+            self.scan_columns(rows, pairs, classes, class_of)
+        } else {
+            let mut cells = Vec::with_capacity(entries);
+            for &row in rows {
+                let (class, sums) = (class_of(usize::from(row)), unpack(pairs[usize::from(row)]));
+                cells.extend(self.row(row).iter().map(|&id| SparseCell { id, class, sums }));
+            }
+            cells.sort_unstable_by_key(SparseCell::key);
+            cells
+        };
+        SparseHistogram::new(rows.len() as u64, totals, cells)
+    }
+
+    /// Returns the cells of some rows in ascending order, by one pass over all entries.
+    fn scan_columns(&self, rows: &[u16], pairs: &[u64], classes: usize, class_of: impl Fn(usize) -> u32) -> Vec<SparseCell> {
+        let mut selected = vec![0_u64; self.rows()];
+        for row in rows.iter().map(|&row| usize::from(row)) {
+            selected[row] = selected[row].wrapping_add(pairs[row]);
+        }
+        let (mut cells, mut present) = (Vec::new(), Vec::new());
+        let mut sums: Vec<Option<Pair>> = vec![None; classes];
+        for entries in self.by_column.chunk_by(|a, b| cell_id(*a) == cell_id(*b)) {
+            for row in entries.iter().map(|&entry| row_of(entry)).filter(|&row| selected[row] != 0) {
+                let class = class_of(row);
+                let sum = sums[class as usize].get_or_insert_with(|| {
+                    present.push(class);
+                    [0; 2]
+                });
+                add_pair(sum, unpack(selected[row]));
+            }
+            present.sort_unstable();
+            for class in present.drain(..) {
+                cells.push(SparseCell { id: cell_id(entries[0]), class, sums: sums[class as usize].take().unwrap_or_default() });
+            }
+        }
+        cells
+    }
+}

@@ -1,0 +1,104 @@
+//! Prediction with trees over sparse features. A few rows at a time are expanded into the slots that the trees use.
+
+use std::ops::Range;
+
+use crate::kernels::{Design, LANES};
+use crate::model::Score;
+use crate::shard::{EncodedShard, Schema};
+use crate::trees::model::TreeModel;
+use crate::trees::objective::Link;
+use crate::trees::tree::Tree;
+
+/// A split, with its children numbered as in [`Tree`].
+struct SplitNode {
+    threshold: f64,
+    /// The position of its slot among the used ones.
+    column: u32,
+    missing_left: bool,
+    /// The right and the left child.
+    children: [i32; 2],
+}
+
+/// The trees of a model, laid out for traversal.
+pub(in crate::trees) struct SparseScorer {
+    schema: Schema,
+    base: Vec<f64>,
+    link: Link,
+    /// The slots that any split uses, in ascending order.
+    slots: Vec<u32>,
+    /// The splits and the leaf values of each tree.
+    trees: Vec<(Vec<SplitNode>, Vec<f64>)>,
+}
+
+impl SparseScorer {
+    /// Opens the first `trees` trees of a model that was checked against the schema.
+    pub fn new(model: &TreeModel, schema: &Schema, trees: usize) -> Self {
+        let trees = &model.trees[..trees.min(model.trees.len())];
+        let mut slots: Vec<u32> = trees.iter().flat_map(|tree| tree.feature.iter().copied()).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        let convert = |tree: &Tree| {
+            let node = |split: usize| SplitNode {
+                threshold: tree.threshold[split],
+                column: slots.partition_point(|slot| *slot < tree.feature[split]) as u32,
+                missing_left: tree.missing_left[split],
+                children: [tree.right[split], tree.left[split]],
+            };
+            ((0..tree.splits()).map(node).collect(), tree.value.clone())
+        };
+        let trees = trees.iter().map(convert).collect();
+        Self { schema: schema.clone(), base: model.base.clone(), link: model.link, slots, trees }
+    }
+
+    /// Returns the leaf of each row in each tree, row after row.
+    pub fn leaves(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<u32> {
+        let mut out = vec![0; rows.len() * self.trees.len()];
+        self.traverse(shard, rows, |row, tree, leaf| out[row * self.trees.len() + tree] = leaf as u32);
+        out
+    }
+
+    /// Calls `visit` with a row, counted from the start of the range, a tree and the row's leaf. Each row sees the trees in order.
+    fn traverse(&self, shard: &EncodedShard, rows: Range<usize>, mut visit: impl FnMut(usize, usize, usize)) {
+        let design = Design::new(&self.schema, shard, rows).unwrap_or_else(|e| panic!("encoded for another model: {e}"));
+        let (mut block, mut filled) = (vec![[0.0_f32; LANES]; self.slots.len()], Vec::new());
+        for first in (0..design.rows).step_by(LANES) {
+            let lanes = LANES.min(design.rows - first);
+            (0..lanes).for_each(|lane| {
+                design.for_each_entry(first + lane, |slot, value| {
+                    if let Ok(column) = self.slots.binary_search(&(slot as u32)) {
+                        block[column][lane] = value as f32;
+                        filled.push(column);
+                    }
+                });
+            });
+            for (tree, (splits, _)) in self.trees.iter().enumerate() {
+                // The rows descend together, so that their cache misses overlap.
+                let mut nodes = [if splits.is_empty() { !0_i32 } else { 0 }; LANES];
+                let nodes = &mut nodes[..lanes];
+                while nodes.iter().any(|node| *node >= 0) {
+                    for (lane, node) in nodes.iter_mut().enumerate().filter(|(_, node)| **node >= 0) {
+                        let split = &splits[*node as usize];
+                        let value = f64::from(block[split.column as usize][lane]);
+                        *node = split.children[usize::from(value <= split.threshold || (value.is_nan() && split.missing_left))];
+                    }
+                }
+                nodes.iter().enumerate().for_each(|(lane, node)| visit(first + lane, tree, !*node as usize));
+            }
+            filled.drain(..).for_each(|column| block[column] = [0.0; LANES]);
+        }
+    }
+}
+
+impl Score for SparseScorer {
+    fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+        let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |offsets| offsets[row]);
+        let outputs = self.base.len();
+        let mut out: Vec<f64> = rows.clone().flat_map(|row| self.base.iter().map(move |base| base + offset(row))).collect();
+        self.traverse(shard, rows, |row, tree, leaf| out[row * outputs + tree % outputs] += self.trees[tree].1[leaf]);
+        out
+    }
+
+    fn link(&self, scores: &mut [f64]) {
+        self.link.predict(scores, self.base.len());
+    }
+}

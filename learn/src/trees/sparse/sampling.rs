@@ -1,0 +1,121 @@
+//! Column sampling for sparse features: `colsample_bytree` and `colsample_bynode` without a pass over all slots.
+//!
+//! A sample is the beginning of a pseudorandom permutation. The permutation can be evaluated in both directions, so a large
+//! node can list its few sampled slots, and a small node can test its few stored slots, with the same result.
+
+use crate::philox::Stream;
+use crate::trees::params::Settings;
+
+const FEISTEL_ROUNDS: usize = 6;
+
+/// A permutation of `0..size`: a Feistel network with cycle walking.
+struct Permutation {
+    size: u32,
+    half_bits: u32,
+    keys: [u64; FEISTEL_ROUNDS],
+}
+
+impl Permutation {
+    fn new(size: u32, stream: Stream) -> Self {
+        // Halves of fewer than three bits give a visibly uneven distribution.
+        let half_bits = (u32::BITS - size.leading_zeros()).div_ceil(2).max(3);
+        Self { size, half_bits, keys: std::array::from_fn(|round| stream.bits(round as u128)) }
+    }
+
+    /// Swapping the halves at the end makes the network with reversed keys its own inverse.
+    fn apply<'a>(&self, mut value: u32, keys: impl Iterator<Item = &'a u64> + Clone) -> u32 {
+        loop {
+            let (mut left, mut right) = (value >> self.half_bits, value & ((1 << self.half_bits) - 1));
+            for key in keys.clone() {
+                let mixed = (u64::from(right) ^ key).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
+                (left, right) = (right, left ^ (mixed >> (64 - self.half_bits)) as u32);
+            }
+            value = (right << self.half_bits) | left;
+            if value < self.size {
+                return value;
+            }
+        }
+    }
+
+    fn forward(&self, value: u32) -> u32 {
+        self.apply(value, self.keys.iter())
+    }
+
+    fn inverse(&self, position: u32) -> u32 {
+        self.apply(position, self.keys.iter().rev())
+    }
+}
+
+/// The first `count` values in the order of a permutation. There is no permutation if these are all values.
+struct Subset {
+    count: u32,
+    order: Option<Permutation>,
+}
+
+impl Subset {
+    fn new(size: u32, share: f64, stream: Stream) -> Self {
+        let count = ((f64::from(size) * share + 0.5) as u32).max(1).min(size);
+        Self { count, order: (count < size).then(|| Permutation::new(size, stream)) }
+    }
+
+    fn position(&self, value: u32) -> u32 {
+        self.order.as_ref().map_or(value, |order| order.forward(value))
+    }
+
+    fn value(&self, position: u32) -> u32 {
+        self.order.as_ref().map_or(position, |order| order.inverse(position))
+    }
+}
+
+/// The slots that a node samples from those of its tree.
+pub(super) struct SlotSample {
+    tree: Subset,
+    node: Subset,
+}
+
+impl SlotSample {
+    pub fn new(settings: &Settings, width: u32, tree: u32, node: u32) -> Self {
+        let stream = |purpose: &str, draw: u32| Stream::new(settings.seed, purpose, settings.drawn(tree), u64::from(draw));
+        let of_tree = Subset::new(width, settings.colsample_bytree, stream("columns of a tree", 0));
+        let of_node = Subset::new(of_tree.count, settings.colsample_bynode, stream("columns of a node", node));
+        Self { tree: of_tree, node: of_node }
+    }
+
+    /// Returns the number of sampled slots.
+    pub fn count(&self) -> u32 {
+        self.node.count
+    }
+
+    /// Returns the sampled slots in the order of the draw.
+    pub fn slots(&self) -> impl Iterator<Item = u32> {
+        (0..self.node.count).map(|rank| self.tree.value(self.node.value(rank)))
+    }
+
+    /// Returns the position of a slot in the node's draw, which is below `count` for sampled slots, or `None` if the tree does
+    /// not use the slot.
+    pub fn rank(&self, slot: u32) -> Option<u32> {
+        let position = self.tree.position(slot);
+        (position < self.tree.count).then(|| self.node.position(position))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn permutations_are_invertible_and_uniform() {
+        for size in [1, 2, 63, 64, 65, 1_000] {
+            let permutation = Permutation::new(size, Stream::new(1, "test", 0, 0));
+            for value in 0..size {
+                assert!(permutation.forward(value) < size);
+                assert_eq!(permutation.inverse(permutation.forward(value)), value);
+            }
+        }
+        let mut first = [0_u32; 10];
+        (0..5_000).for_each(|draw| first[Permutation::new(10, Stream::new(1, "test", 0, draw)).inverse(0) as usize] += 1);
+        // The standard deviation of each count is 21.
+        assert!(first.iter().all(|count| count.abs_diff(500) < 110), "{first:?}");
+    }
+}
