@@ -14,6 +14,7 @@ mod hash_random;
 mod history;
 pub(crate) mod in_range;
 pub(crate) mod interval_length;
+pub(crate) mod keep_cast;
 pub mod kept;
 pub mod known;
 mod mathematics;
@@ -56,6 +57,7 @@ pub(crate) fn all(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(hash_random::HashRandom),
         ScalarUDF::from(in_range::TimeInRange),
         ScalarUDF::from(interval_length::IntervalLength),
+        ScalarUDF::from(keep_cast::KeepCast),
         ScalarUDF::from(null_fields::NullFields),
         ScalarUDF::from(only_value::OnlyValue),
     ];

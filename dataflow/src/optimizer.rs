@@ -1,6 +1,7 @@
 //! The optimizer's rules, and what has to be held back of them: one splits an aggregate into sums of sums, of which each would
 //! be rounded; one pushes constant filters below aggregates over all rows. Filters are kept from estimates that go wrong.
 
+mod cast_unwrapping;
 pub(crate) mod dependencies;
 
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub fn exact(rules: Rules) -> Rules {
     let replace = |rule: Rule| -> Rule {
         match rule.name() {
             name if name == held_back.name() => Arc::new(ExactBesideDistinct(SingleDistinctToGroupBy::new())),
+            cast_unwrapping::SIMPLIFIER => Arc::new(cast_unwrapping::ExactCastUnwrapping(rule)),
             PUSHES_FILTERS => Arc::new(AboveTotals(rule)),
             name if dependencies::CONSUMERS.contains(&name) => Arc::new(dependencies::WithTrueDependencies(rule)),
             _ => rule,
@@ -185,6 +187,7 @@ mod tests {
         let replaced = ours.iter().filter(|rule| format!("{rule:?}").starts_with("ExactBesideDistinct"));
         assert_eq!(replaced.count(), 1);
         assert!(ours.iter().any(|rule| format!("{rule:?}").starts_with("AboveTotals")));
+        assert!(ours.iter().any(|rule| format!("{rule:?}").starts_with("ExactCastUnwrapping")));
         assert!(dependencies::CONSUMERS.iter().all(|name| names(&usual).iter().any(|rule| rule == name)));
     }
 }

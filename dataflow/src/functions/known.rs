@@ -38,6 +38,8 @@ const HIDDEN: &[&str] = &[
     "history_time",
     "input_file_name",
     "interval_length",
+    "keep_cast",
+    "normalize_bundle",
     "null_fields",
     "only_row",
     "only_value",

@@ -10,8 +10,8 @@ use arrow::datatypes::{DataType, Int64Type, Schema, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Literal};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
@@ -19,6 +19,7 @@ use datafusion::physical_plan::{
 };
 use futures::StreamExt;
 
+use crate::functions::keep_cast;
 use crate::types::UTC;
 use crate::unary;
 
@@ -70,7 +71,8 @@ impl<'e> Shift<'e> {
     }
 
     fn of_cast(expr: &'e Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<Self> {
-        let cast = expr.downcast_ref::<CastExpr>()?;
+        let hiding = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == keep_cast::NAME);
+        let cast = hiding.and_then(|call| call.args().first()).unwrap_or(expr).downcast_ref::<CastExpr>()?;
         let (DataType::Timestamp(from, own), DataType::Timestamp(to, zone)) =
             (&cast.expr().data_type(schema).ok()?, cast.cast_type())
         else {
