@@ -3,6 +3,7 @@
 //! Files, Arrow streams and HTTP requests all pass through [`convert`], so they accept the same values and give the
 //! same predictions. A value that would have to be guessed, such as a number for a timestamp, is an error.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, new_null_array};
@@ -39,11 +40,11 @@ fn describe(expected: &DataType) -> String {
     match expected {
         DataType::Boolean => "booleans there, so pass true, false, 0 or 1".to_owned(),
         DataType::Utf8 => "text there, so pass the column as text, spelled as in training".to_owned(),
-        DataType::Int64 => "whole numbers there".to_owned(),
+        DataType::Int64 => "integers there".to_owned(),
         DataType::Date32 => "dates there, so pass a date without a time of day, such as \"2026-04-01\"".to_owned(),
         DataType::Timestamp(..) => "timestamps there, so pass a time as text, such as \"2026-04-01T09:30:00Z\"".to_owned(),
         DataType::List(_) => "lists of numbers there".to_owned(),
-        integer if integer.is_integer() => format!("whole numbers of the type {name} there"),
+        integer if integer.is_integer() => format!("integers of the type {name} there"),
         _ => format!("numbers of the type {name} there"),
     }
 }
@@ -68,7 +69,11 @@ pub fn convert(column: &str, array: &ArrayRef, to: &DataType, spelling: &CsvOpti
     if array.data_type() == &DataType::Utf8 && to != &DataType::Utf8 && !array.is_empty() {
         // CSV files are read as f64 first. Parsing straight to f32 could round differently.
         let wide = if to.is_floating() { &DataType::Float64 } else { to };
-        let parsed = text::values(array, column, wide, spelling).map_err(|(row, _)| error(row.unwrap_or_default()))?;
+        let mut parsed = text::values(array, column, wide, spelling);
+        if parsed.is_err() && is_discrete(to) {
+            parsed = text::values(&respell_integers(array.as_string(), &spelling.of_column(column)), column, to, spelling);
+        }
+        let parsed = parsed.map_err(|(row, _)| error(row.unwrap_or_default()))?;
         return convert(column, &parsed, to, spelling);
     }
     let converted = cast_or_null(array, to).unwrap_or_else(|| new_null_array(to, array.len()));
@@ -81,6 +86,23 @@ pub fn convert(column: &str, array: &ArrayRef, to: &DataType, spelling: &CsvOpti
         Some(row) => Err(error(row)),
         None => Ok(converted),
     }
+}
+
+fn is_discrete(kind: &DataType) -> bool {
+    kind.is_integer() || *kind == DataType::Boolean
+}
+
+/// Rewrites the integers that are spelled as floats, such as "3e0" and "1.0", as plain digits. Other strings are unchanged.
+fn respell_integers(texts: &StringArray, spelling: &CsvOptions) -> ArrayRef {
+    let has_decimal_points = spelling.decimal.is_none_or(|sign| sign == '.') && spelling.thousands != Some('.');
+    let parse = |text: &str| {
+        let is_number = (has_decimal_points || !text.contains('.')) && spelling.null.iter().all(|null| null != text);
+        let number: f64 = text.trim().parse().ok().filter(|_| is_number)?;
+        // The limit itself may have been rounded from the next integer.
+        (number.fract() == 0.0 && number.abs() < MAX_EXACT_INTEGER).then_some(number as i64)
+    };
+    let respelled = texts.iter().map(|text| text.map(|text| parse(text).map_or(Cow::Borrowed(text), |n| n.to_string().into())));
+    Arc::new(respelled.collect::<StringArray>())
 }
 
 /// Replaces dictionaries, string views and half floats by the plain arrays that hold the same values.
@@ -99,13 +121,12 @@ fn decode(array: &ArrayRef) -> ArrayRef {
 fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
     use DataType as T;
     let is_number = |kind: &DataType| kind.is_numeric() || *kind == T::Boolean;
-    let is_discrete = to.is_integer() || *to == T::Boolean;
     match (array.data_type(), to) {
         (from, to) if from == to => Some(Arc::clone(array)),
-        (T::Float32 | T::Float64, _) if is_discrete => {
+        (T::Float32 | T::Float64, _) if is_discrete(to) => {
             let floats = cast(array, &T::Float64).ok()?;
-            let whole = |x: f64| (x.fract() == 0.0 && x.abs() <= MAX_EXACT_INTEGER).then_some(x as i64);
-            let integers: Int64Array = floats.as_primitive::<Float64Type>().unary_opt(whole);
+            let to_integer = |x: f64| (x.fract() == 0.0 && x.abs() <= MAX_EXACT_INTEGER).then_some(x as i64);
+            let integers: Int64Array = floats.as_primitive::<Float64Type>().unary_opt(to_integer);
             cast_or_null(&(Arc::new(integers) as ArrayRef), to)
         }
         (T::Float64, T::Decimal128(..)) => {
@@ -113,7 +134,7 @@ fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
             let digits: StringArray = array.as_primitive::<Float64Type>().iter().map(|x| x.map(|x| x.to_string())).collect();
             cast(&digits, to).ok()
         }
-        (from, _) if is_number(from) && is_discrete => {
+        (from, _) if is_number(from) && is_discrete(to) => {
             let converted = cast(array, to).ok()?;
             null_where_changed(array, &cast(&converted, from).ok()?, &converted)
         }

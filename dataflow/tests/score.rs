@@ -301,7 +301,7 @@ fn rows_that_pass_by_get_the_same_bits() {
     let halves = with(&[("age", Arc::new(Float64Array::from(vec![0.5; ROWS])))]);
     let passing = Passing::prepared(&scorer, &halves.schema(), &default_spelling(), &session()).unwrap();
     let error = passing.score(&halves).unwrap_err().to_string();
-    assert_eq!(error, "column `age` holds 0.5; the model knows whole numbers there");
+    assert_eq!(error, "column `age` holds 0.5; the model knows integers there");
     let error = Passing::prepared(&scorer, &without(&frame, &["age"]).schema(), &default_spelling(), &session())
         .err()
         .unwrap()

@@ -43,11 +43,30 @@ class TypeMatrix(TypeMatrixCase):
             cut = self.post(f"{url}/v2/models/types/infer", 400, data=body[:-3], headers=headers)
             self.assertIn("`at` has the `binary_data_size`", cut.json()["error"])
 
+    def test_integers_and_booleans_spelled_as_floats(self):
+        spelled = self.new.assign(
+            member=self.new["member"].map("{:.1f}".format),
+            floor=self.new["floor"].map("{}e0".format),
+            visits=self.new["visits"].map("{:.3e}".format),
+        )
+        spelled.to_parquet(self.folder / "spelled.parquet")
+        spelled.to_csv(self.folder / "spelled.csv", index=False)
+        self.check(self.predict("types", "spelled.parquet"))
+        self.check(self.predict("types", "spelled.csv"))
+        self.check(self.pipe("types", spelled))
+        with self.served("types") as url:
+            self.check(self.invoke(url, "types", json=records(spelled)))
+            self.check(self.invoke(url, "types", data=spelled.to_csv(), headers={"Content-Type": "text/csv"}))
+            for column, value in [("floor", "25e-1"), ("floor", "1e3"), ("items", "1e17"), ("member", "0.5")]:
+                wrong = records(spelled.head(2).assign(**{column: value}))
+                error = self.post(f"{url}/invocations", 400, json=wrong).json()["error"]
+                self.assertIn(f'column `{column}` holds "{value}"', error)
+
     def test_values_that_do_not_fit_are_rejected_alike(self):
         rows = self.new.head(3)
         with self.served("types") as url:
             for column, value, message in [
-                ("items", 2.5, "column `items` holds 2.5; the model knows whole numbers"),
+                ("items", 2.5, "column `items` holds 2.5; the model knows integers"),
                 ("weight", "heavy", 'column `weight` holds "heavy"; the model knows numbers'),
                 ("shop", 1067, "column `shop` holds 1067; the model knows text"),
                 ("member", 2, "column `member` holds 2; the model knows booleans"),

@@ -157,7 +157,7 @@ class Models(Case):
         self.assertEqual(self.model.predict(rows.head(0)).shape, (0, 2))
         whole = rows.assign(items=rows["items"].astype(float))
         self.assertTrue(np.array_equal(self.model.predict(whole)["probability"], expected, equal_nan=True))
-        with self.assertRaisesRegex(sheaf.SheafError, "holds 1.5; the model knows whole numbers"):
+        with self.assertRaisesRegex(sheaf.SheafError, "holds 1.5; the model knows integers"):
             self.model.predict(whole.assign(items=1.5))
         with self.assertRaisesRegex(sheaf.InvalidJob, "column `items` not found"):
             self.model.predict(rows.drop(columns="items"))

@@ -122,7 +122,7 @@ enum JsonType {
     LargeInteger,
     Float,
     Text,
-    /// A string with a number in JSON's own notation, for a numeric column.
+    /// A string with a number in JSON's own notation, for a numeric or boolean column.
     QuotedNumber,
     Numbers,
 }
@@ -135,7 +135,7 @@ impl JsonType {
             Value::Number(number) if number.is_i64() => Self::Integer,
             Value::Number(number) if number.is_u64() => Self::LargeInteger,
             Value::Number(_) | Value::Null => Self::Float,
-            Value::String(_) if to.is_numeric() && list_item(value).is_some() => Self::QuotedNumber,
+            Value::String(_) if (to.is_numeric() || *to == DataType::Boolean) && list_item(value).is_some() => Self::QuotedNumber,
             Value::String(_) => Self::Text,
             Value::Array(items) if items.iter().all(|item| item.is_null() || list_item(item).is_some()) => Self::Numbers,
             Value::Array(_) | Value::Object(_) => return None,

@@ -86,7 +86,7 @@ mod tests {
         let wide: ArrayRef = Arc::new(Int64Array::from(vec![Some(1), None, Some(300)]));
         assert!(cast_to("a", &wide, Type::Int(32)).is_ok());
         let error = cast_to("a", &wide, Type::Int(8)).unwrap_err().to_string();
-        assert_eq!(error, "column `a` holds 300; the model knows whole numbers of the type int8 there");
+        assert_eq!(error, "column `a` holds 300; the model knows integers of the type int8 there");
         let floats: ArrayRef = Arc::new(Float64Array::from(vec![0.5, f64::NAN]));
         assert!(cast_to("a", &floats, Type::Float32).is_ok());
         let floats: ArrayRef = Arc::new(Float64Array::from(vec![0.1]));
