@@ -1,6 +1,7 @@
 //! From files to encoded shards: object stores, pinned inputs, SQL, canonical shards, features as
 //! data. It never trains and never schedules.
 
+pub mod blocking;
 pub mod checks;
 pub mod condition;
 mod confine;

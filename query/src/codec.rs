@@ -14,6 +14,7 @@ use datafusion_proto::physical_plan::{
 };
 use datafusion_proto::protobuf::PhysicalPlanNode;
 use serde::{Deserialize, Serialize};
+use sheaf_dataflow::blocking::run_blocking;
 use sheaf_dataflow::functions::kept::{self, Kept};
 use sheaf_dataflow::physical::{BeyondExec, UnionInTurnExec, WholeExec};
 use sheaf_dataflow::scan::rows::{arrived, carried};
@@ -144,7 +145,7 @@ impl PhysicalExtensionCodec for Codec {
         } else {
             let stage = node.is::<ShuffleWriterExec>() || node.is::<SortShuffleWriterExec>();
             return match self.reading.as_ref().filter(|_| stage) {
-                Some(context) => self.encode_stage(node, buf, converter, context),
+                Some(context) => run_blocking(|| self.encode_stage(node, buf, converter, context)),
                 None => self.inner.try_encode(node, buf, converter),
             };
         };

@@ -25,6 +25,7 @@ use datafusion_proto::protobuf::physical_plan_node::PhysicalPlanType;
 use datafusion_proto::protobuf::{PhysicalExprNode, PhysicalExtensionExprNode, PhysicalExtensionNode, PhysicalPlanNode};
 use prost::Message;
 use prost::bytes::BufMut;
+use sheaf_dataflow::blocking::run_blocking;
 
 /// Starts the payload of an extension node that holds a piece. No protobuf message starts like this.
 const PIECE: &[u8] = b"\xff\xffpiece:";
@@ -163,7 +164,8 @@ impl AsExecutionPlan for StageMessage {
     }
 
     fn try_into_physical_plan(&self, ctx: &TaskContext, codec: &dyn PhysicalExtensionCodec) -> Result<Arc<dyn ExecutionPlan>> {
-        PieceConverter::default().proto_to_execution_plan(&self.0, &PhysicalPlanDecodeContext::new(ctx, codec))
+        // A worker decodes its tasks on the thread that sends its heartbeats.
+        run_blocking(|| PieceConverter::default().proto_to_execution_plan(&self.0, &PhysicalPlanDecodeContext::new(ctx, codec)))
     }
 
     fn try_from_physical_plan(plan: Arc<dyn ExecutionPlan>, codec: &dyn PhysicalExtensionCodec) -> Result<Self> {

@@ -4,7 +4,8 @@
 //! clause, and before each application of an optimizer rule. Each phase (SQL, logical optimizer, physical planner) has its own.
 
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,8 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 
+use crate::blocking::run_blocking;
+
 /// The time that one phase of planning may take.
 const PHASE_TIME: Duration = Duration::from_secs(300);
 
@@ -24,14 +27,15 @@ tokio::task_local! {
     static DEADLINE: Instant;
 }
 
-/// Runs a phase of planning with a deadline.
+/// Runs a phase of planning with a deadline. Other tasks of the runtime keep running meanwhile.
 pub(super) async fn limit<T>(phase: impl Future<Output = T>) -> T {
-    DEADLINE.scope(Instant::now() + PHASE_TIME, phase).await
+    let mut phase = pin!(DEADLINE.scope(Instant::now() + PHASE_TIME, phase));
+    poll_fn(|context| run_blocking(|| phase.as_mut().poll(context))).await
 }
 
 /// Optimizes a logical plan with a deadline.
 pub(crate) fn optimize(session: &SessionContext, plan: &LogicalPlan) -> Result<LogicalPlan> {
-    DEADLINE.sync_scope(Instant::now() + PHASE_TIME, || session.state().optimize(plan))
+    run_blocking(|| DEADLINE.sync_scope(Instant::now() + PHASE_TIME, || session.state().optimize(plan)))
 }
 
 /// Fails if the deadline of the current phase has passed.
