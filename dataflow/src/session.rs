@@ -12,7 +12,7 @@ use datafusion::optimizer::Optimizer;
 use datafusion::prelude::{SQLOptions, SessionConfig, SessionContext};
 use object_store::ObjectStore;
 
-use crate::sql::bundles::{BundlePlanner, sort_key};
+use crate::sql::bundles::{BundlePlanner, normalize_bundle, sort_key};
 use crate::stores::Stores;
 use crate::{functions, optimizer, physical, types};
 
@@ -47,6 +47,7 @@ impl Stores {
             context.register_udf(function);
         }
         context.register_udf(sort_key::tie_breaker());
+        context.register_udf(normalize_bundle());
         let ours = [functions::extremes::min(), functions::extremes::max(), functions::only_value::only_row()];
         let ours = ours.into_iter().chain([functions::ascending::array(), functions::ascending::string()]);
         let ours = ours.chain([functions::percentile::percentile_cont()]);

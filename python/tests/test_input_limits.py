@@ -9,7 +9,8 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
-from program import PROGRAM, Case
+from program import PROGRAM, Case, stream
+from sklearn.linear_model import LinearRegression
 
 
 class OversizedInput(Case):
@@ -56,6 +57,9 @@ class OversizedInput(Case):
             ("SELECT CAST(1 AS " + "STRUCT<a INT, b " * 30_000 + "INT" + " >" * 30_000 + ")", "levels of parentheses"),
             ("SELECT 1, 2" + " UNION SELECT 1, 2" * 50_000, "too many queries"),
             ("SELECT " + ", ".join(f"rank() OVER (ORDER BY {n} + 1)" for n in range(1500)), "different windows"),
+            ("SELECT " + ", ".join(f"{n} AS c{n}" for n in range(15_000)), "too wide to plan"),
+            ("SELECT 1" + " UNION ALL SELECT 1" * 501, "501 UNION operators, at most 500"),
+            ("SELECT " + ", ".join(f"(SELECT 1) AS c{n}" for n in range(501)), "501 subqueries in expressions"),
             # The parser would try each of these keywords in two ways.
             ("SELECT " + "INTERVAL " * 45 + ")", "syntax error inside deeply nested"),
             ("SELECT " + "CAST(" * 40 + "1 +" + " AS INT)" * 40, "syntax error inside deeply nested"),
@@ -177,11 +181,20 @@ class BundledColumns(Case):
     def test_queries_that_use_columns_without_naming_them(self):
         shifted = self.names[5:10] + self.names[:5] + self.names[10:]
         for statement in [
-            "SELECT count(*) AS n FROM (SELECT DISTINCT * FROM (SELECT * FROM t UNION ALL SELECT * FROM t))",
+            f"SELECT * FROM t EXCEPT SELECT {', '.join(shifted)} FROM t",
             f"SELECT * FROM t UNION ALL SELECT {', '.join(shifted)} FROM t",
         ]:
             with self.subTest(statement[:80]):
                 self.compare(statement)
+
+    def test_lists_in_another_order(self):
+        listed = ", ".join(random.Random(3).sample(self.names, len(self.names)))
+        ordered = f"SELECT {listed} FROM t WHERE c5 IS NOT NULL OR k = 1 ORDER BY k"
+        self.compare(f"{ordered} LIMIT 5", f"{ordered}, {listed} LIMIT 5")
+        self.assertRegex(self.query(ordered, "--explain").decode(), "BundleExec: 271 columns as [345]\n")
+        # A window breaks ties in the order of the table.
+        numbered = f"SELECT {listed}, row_number() OVER (ORDER BY {{}}) AS r FROM t ORDER BY r"
+        self.compare(numbered.format("k"), numbered.format("k, " + ", ".join(self.names)))
 
     def test_the_plan_is_narrow(self):
         plan = self.query("SELECT *, k + 1 AS x FROM t ORDER BY k", "--explain").decode()
@@ -206,3 +219,73 @@ class BundledColumns(Case):
                     self.write("job", prepare=prepare + comment, **sections)
                     hashes.add(self.ask("run job.yaml --workers 1")["model"]["sha256"])
                 self.assertEqual(len(hashes), 1)
+
+
+class WholeRowComparisons(Case):
+    """DISTINCT and set operations over bundles that hold nulls, NaN and both zeros, compared with DuckDB."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        rng = random.Random(7)
+        cls.duck = duckdb.connect()
+        for table in "ab":
+            columns = {f"c{number}": pa.nulls(40, pa.int16()) for number in range(256)}
+            columns["c9"] = pa.array(rng.choices([None, 0.0, -0.0, np.nan, 1.5], k=40), pa.float64())
+            columns["c99"] = pa.array(rng.choices([None, 0.0, -0.0], k=40), pa.float32())
+            columns["c199"] = pa.array(rng.choices([None, "", table], k=40), pa.string())
+            rows = pa.table(columns)
+            pq.write_table(rows, cls.folder / f"{table}.parquet", row_group_size=20)
+            cls.duck.register(table, rows)
+
+    def query(self, statement, options="-o arrow"):
+        tables = "--table a=a.parquet --table b=b.parquet"
+        return self.sheaf(f"sql - {tables} --workers 1 {options}", given=statement.encode()).stdout
+
+    def test_rows_match(self):
+        # The outer join adds a row whose bundle is null. It equals the rows whose columns are all null.
+        padded = "SELECT a.* FROM (VALUES (1), (2)) AS v (k) LEFT JOIN a ON k = 1"
+        for statement in [
+            f"SELECT DISTINCT * FROM ({padded})",
+            "SELECT * FROM a UNION SELECT * FROM b",
+            "SELECT * FROM a INTERSECT SELECT * FROM b",
+            f"SELECT * FROM b EXCEPT {padded}",
+        ]:
+            with self.subTest(statement):
+                found = pa.ipc.open_stream(self.query(statement)).read_all().to_pylist()
+                # DuckDB returns either zero for a group, and Sheaf always the positive one.
+                expected = pa.table(self.duck.sql(statement).arrow()).to_pylist()
+                self.assertEqual(sorted(map(repr, found)), sorted(repr(row).replace("-0.0", "0.0") for row in expected))
+
+    def test_the_plan_is_narrow(self):
+        plan = self.query("SELECT * FROM a UNION SELECT * FROM b EXCEPT SELECT * FROM a", "--explain").decode()
+        self.assertEqual(plan.count("BundleExec: 256 columns as 1\n"), 3)
+
+
+class WideScoring(Case):
+    """The `prepare` of a wide model is adapted to new rows that lack the label and have another column order."""
+
+    def check(self, name, prepare, derive):
+        rng = np.random.default_rng(5)
+        rows = pd.DataFrame(rng.normal(size=(60, 260)), columns=[f"c{i}" for i in range(260)])
+        rows = rows.assign(id=range(60), price=np.exp(rows.c3 + rows.c100 - rows.c259 + rng.normal(size=60)))
+        features = ["c3", "c100", "c259", "x"]
+        ignored = [column for column in rows.columns if column not in [*features, "id", "price"]]
+        columns = {"target": "y", "key": "id", "ignore": ignored}
+        self.train(name, rows, prepare=prepare, columns=columns, train={"algorithm": "linear_regression"})
+        design = rows.assign(x=derive(rows))[features]
+        expected = LinearRegression().fit(design, np.log(rows.price)).predict(design)
+
+        new = rows.drop(columns=["price", "c50"]).iloc[:, ::-1]
+        piped = self.sheaf(f"predict {name} --table rows=- --to -", given=stream(new)).stdout
+        np.testing.assert_allclose(pa.ipc.open_stream(piped).read_all()["prediction"], expected, atol=1e-6)
+        error = self.sheaf(f"predict {name} --table rows=- --to -", (1, 2), stream(new.drop(columns="c100"))).stderr
+        self.assertIn("c100", error.decode())
+
+    def test_row_wise_query(self):
+        prepare = "SELECT * EXCLUDE (price), c1 * c2 AS x, ln(price) AS y FROM rows WHERE price > 0"
+        self.check("row_wise", prepare, lambda rows: rows.c1 * rows.c2)
+
+    def test_window(self):
+        prepare = "SELECT * EXCLUDE (price), sum(c1) OVER (ORDER BY id) AS x, ln(price) AS y FROM rows"
+        self.check("window", prepare, lambda rows: rows.c1.cumsum())

@@ -37,12 +37,15 @@ class PlanningTime(Case):
             ("plan prepared.yaml", "SELECT * EXCLUDE (c3), c1 + c2 AS x FROM t"),
             (query, "SELECT {columns} FROM t ORDER BY y"),
             (query, "SELECT t.*, v FROM t LEFT JOIN (SELECT 0.5 AS k, 1 AS v) AS n ON y = k"),
+            (query, "SELECT * FROM t UNION SELECT * FROM t EXCEPT SELECT * FROM t WHERE y > 1"),
+            (query, "SELECT {backwards} FROM t ORDER BY y"),
         ]:
             with self.subTest(statement):
                 seconds = []
                 for width in (1000, 8000):
-                    columns = ", ".join(f"c{number}" for number in range(1, width, 2))
-                    seconds.append(self.measure(line, width, statement.format(columns=columns)))
+                    names = [f"c{number}" for number in range(1, width, 2)]
+                    lists = {"columns": ", ".join(names), "backwards": ", ".join(reversed(names))}
+                    seconds.append(self.measure(line, width, statement.format(**lists)))
                 self.assertLess(seconds[1] / seconds[0], 16, seconds)
 
 

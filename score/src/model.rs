@@ -1,6 +1,6 @@
 //! One version of a model, opened once for the rows of many requests.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
@@ -153,27 +153,29 @@ fn prepared_columns(record: &Record, scorer: &Scorer) -> SchemaRef {
         });
     }
     let of_tables = || record.tables.iter().flat_map(|table| &table.columns).map(|column| (&column.name, &column.kind));
+    // Reversed, so that the first entry for a name wins.
+    let kinds: HashMap<&String, &String> = inputs.iter().map(|(name, kind)| (name, kind)).chain(of_tables()).rev().collect();
     let field = |name: String| {
-        let kind = inputs.iter().map(|(name, kind)| (name, kind)).chain(of_tables()).find(|(known, _)| **known == name);
         let unknown = if scorer.pipeline.offset.as_ref() == Some(&name) { DataType::Float64 } else { DataType::Utf8 };
-        let kind = kind.and_then(|(_, kind)| types::parse(kind)).unwrap_or(unknown);
+        let kind = kinds.get(&name).and_then(|kind| types::parse(kind)).unwrap_or(unknown);
         Field::new(name, kind, true)
     };
-    let others = scorer.inputs().into_iter().filter(|name| inputs.iter().all(|(input, _)| input != name));
+    let features: HashSet<&String> = inputs.iter().map(|(name, _)| name).collect();
+    let others = scorer.inputs().into_iter().filter(|name| !features.contains(name));
     Arc::new(Schema::new(inputs.iter().map(|(name, _)| name.clone()).chain(others).map(field).collect::<Vec<_>>()))
 }
 
 impl Entrance {
     fn new(columns: SchemaRef, format: TrainingFormat, passing: Passing, original: &[String]) -> Arc<Self> {
-        let needs: Vec<FieldRef> =
-            columns.fields().iter().filter(|field| passing.needs().contains(field.name())).cloned().collect();
+        let [need_names, read_names] = [passing.needs(), passing.reads()].map(|names| names.iter().collect::<HashSet<_>>());
+        let needs: Vec<FieldRef> = columns.fields().iter().filter(|field| need_names.contains(field.name())).cloned().collect();
         let needed: HashMap<&String, &FieldRef> = needs.iter().map(|field| (field.name(), field)).collect();
         let matrix_column = |name: &String| match needed.get(name) {
             Some(field) => Arc::clone(field),
             None => Arc::new(Field::new(name, DataType::Float64, true)),
         };
         let matrix_columns = if original.is_empty() { needs.clone() } else { original.iter().map(matrix_column).collect() };
-        let read = columns.fields().iter().map(|field| passing.reads().contains(field.name())).collect();
+        let read = columns.fields().iter().map(|field| read_names.contains(field.name())).collect();
         Arc::new(Self { needs, matrix_columns, columns: (columns, read), format, passing })
     }
 

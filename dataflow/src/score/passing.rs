@@ -4,7 +4,7 @@ mod given;
 mod lineage;
 mod whole_table;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{Array, RecordBatch, UInt32Array};
@@ -24,7 +24,7 @@ use crate::error::DataError;
 use crate::features::FitError;
 use crate::rowwise::{Rowwise, prepared_schema};
 use crate::sql::scoring::{self, JobQuery};
-use crate::sql::{self, QueryShape, TableShape};
+use crate::sql::{self, QueryShape, TableShape, bundles};
 use crate::types;
 
 /// A [`Scorer`] for batches as another program has them. Shared by threads.
@@ -87,18 +87,22 @@ impl Passing {
                 other => FitError::Data(other.to_string()),
             })
         };
-        let outputs = query.plan.schema();
-        let scorer = with_keys_of(scorer, outputs.as_arrow());
+        let outputs = bundles::flat_schema(query.plan.schema().as_arrow());
+        let scorer = with_keys_of(scorer, &outputs);
+        let present = types::index_by_name(&outputs);
         let inputs = scorer.inputs();
         // If an input is missing, the scorer sees all columns, so that its error can list them.
-        let prepare = compile(inputs.iter().all(|name| outputs.has_column_with_unqualified_name(name)).then_some(&inputs[..]))?;
+        let prepare = compile(inputs.iter().all(|name| present.contains_key(name.as_str())).then_some(&inputs[..]))?;
         let fields: Vec<Field> = prepare.source.iter().map(|at| all.field(*at).clone()).collect();
         if let Some(field) = fields.iter().find(|field| field.data_type().is_null()) {
             let message = format!("column `{}` has a type that is not supported", field.name());
             return Err(JobError::at(path, message).hint("cast it to a number, text, boolean, date or timestamp").into());
         }
         let compiled = scorer.compile(Arc::clone(&prepare.schema), session)?;
-        let sources = |query: &Rowwise| query.source.iter().map(|at| all.field(*at).name().clone()).collect();
+        let sources = |query: &Rowwise| {
+            let positions: BTreeSet<usize> = query.source.iter().copied().collect();
+            positions.into_iter().map(|at| all.field(at).name().clone()).collect()
+        };
         let (needs, reads) = (sources(&compile(Some(&predicting(&scorer)))?), sources(&prepare));
         let given = InputColumns {
             positions: prepare.source.clone(),
@@ -188,7 +192,7 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     // Its warnings are about JSON files only.
     scoring::adapt(session, job, (&shapes, &[]), &mut adapted, now_ns).await;
     let JobQuery { path, text, views } = adapted;
-    let query = sql::plan_without_bundles(session, &shapes, &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
+    let query = sql::plan(session, &shapes, &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
     Ok(PlannedTable { all, query, path })
 }
 

@@ -32,15 +32,7 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub(super) fn new(session: &SessionContext, tables: &[TableShape]) -> Result<Self, JobError> {
-        Self::with_bundles(session, tables, None)
-    }
-
-    pub(super) fn with_bundles(
-        session: &SessionContext,
-        tables: &[TableShape],
-        bundles: Option<ColumnBundles>,
-    ) -> Result<Self, JobError> {
+    pub(super) fn new(session: &SessionContext, tables: &[TableShape], bundles: Option<ColumnBundles>) -> Result<Self, JobError> {
         let schema = Arc::new(MemorySchemaProvider::new());
         let state = state(session, Arc::clone(&schema)).map_err(|e| JobError::at("tables", message(&e)))?;
         let mut scope = Self { state, columns: Vec::new(), bundles, schema };
@@ -49,7 +41,7 @@ impl Scope {
             let mut provider = table.provider.clone().unwrap_or_else(shape);
             let columns = provider.schema();
             if let Some(bundles) = &scope.bundles {
-                provider = bundles.bundle_table(provider);
+                provider = bundles.bundle_table(&table.name, provider);
             }
             scope.add(&table.name, provider, columns, &format!("tables.{}", table.name))?;
         }

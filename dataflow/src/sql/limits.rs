@@ -20,7 +20,7 @@ const MAX_NODES: usize = 4_000;
 /// serializing and running a plan all take stack for each.
 const MAX_HEIGHT: usize = 1_000;
 /// Columns of one step.
-const MAX_COLUMNS: usize = 20_000;
+pub(super) const MAX_COLUMNS: usize = 20_000;
 /// Columns of all steps.
 const MAX_ALL_COLUMNS: usize = 1_000_000;
 /// Columns of all joins, each with those of both its sides: the optimiser's time grows with their square.

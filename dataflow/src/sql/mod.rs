@@ -16,6 +16,7 @@ pub(crate) mod mentions;
 mod message;
 mod namesakes;
 mod nulls;
+mod planning_cost;
 mod reached;
 mod rules;
 pub(crate) mod scoring;
@@ -180,8 +181,7 @@ struct PlanRequest<'a> {
 /// points that return a `BoxFuture` (planning, opening a reader, running a query) do so for the same reason.
 #[inline(never)]
 fn planned<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture<'a, Result<Query, JobError>> {
-    let texts = request.views.iter().map(|view| view.sql.as_str()).chain([request.sql]);
-    let mut bundles = if may_bundle { ColumnBundles::choose(request.tables, texts) } else { None };
+    let mut bundles = if may_bundle { ColumnBundles::choose(request.tables, request.views, request.sql) } else { None };
     Box::pin(deadline::limit(async move {
         // Without bundles there is always a plan or an error, so this runs at most twice.
         loop {
@@ -195,7 +195,7 @@ fn planned<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture<'a, 
 /// Plans the views and then the query. Returns `None` if one of them cannot be planned with the bundles.
 async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>) -> Result<Option<Query>, JobError> {
     let &PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows } = request;
-    let mut scope = Scope::with_bundles(session, tables, bundles)?;
+    let mut scope = Scope::new(session, tables, bundles)?;
     let mut known = Names::default();
     for view in views {
         let (view_sql, warnings) = history::specialize_view(&view.sql, &scope)?;
@@ -207,7 +207,11 @@ async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>
         scope.add_view(view, planned.query.plan)?;
     }
     let planned = one(&scope, &known, sql, values, now_ns, (path, any_rows)).await?;
-    Ok(planned.map(|planned| planned.query))
+    let Some(Planned { mut query, .. }) = planned else { return Ok(None) };
+    if scope.bundles.is_some() {
+        query.plan = bundles::normalize_compared_bundles(query.plan).map_err(|e| JobError::at(path, message(&e)))?;
+    }
+    Ok(Some(query))
 }
 
 /// A planned text, and how much it weighs.
@@ -249,6 +253,7 @@ async fn plan_of_any_size(
         }
         let seen = text::inspect(&mut statement, known, path)?;
         limits::check_windows(&mut statement, path)?;
+        planning_cost::check_statement(&mut statement, path)?;
         let used = params::bind(&mut statement, values, now_ns, path)?;
         if apart {
             namesakes::tell_apart(&mut statement, scope);
@@ -293,6 +298,7 @@ async fn one(
     };
     // The limits count the columns in bundles, so a plan without bundles would exceed them too.
     limits::check(&plan, path)?;
+    planning_cost::check_plan(&plan, path)?;
     if needs_columns(&plan) {
         return Ok(None);
     }

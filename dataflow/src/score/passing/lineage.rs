@@ -22,6 +22,7 @@ use futures::future::BoxFuture;
 
 use crate::functions::extremes;
 use crate::physical;
+use crate::sql::bundles;
 
 /// Prefix of the names of row number columns.
 const PREFIX: &str = "__sheaf_input_row_";
@@ -43,19 +44,20 @@ pub(super) fn run_traced<'a>(
     input: &'a RecordBatch,
 ) -> BoxFuture<'a, Result<TracedRows>> {
     Box::pin(async move {
+        let scanned = bundles::bundle_rows(&plan, input)?;
         // Scans in subquery expressions only need the rows. The others are then replaced again, with row numbers.
         let plan = plan.transform_up_with_subqueries(|node| match node {
-            LogicalPlan::TableScan(scan) => scan_batch(&scan, input.clone()).map(Transformed::yes),
+            LogicalPlan::TableScan(scan) => scan_batch(&scan, scanned.clone()).map(Transformed::yes),
             other => Ok(Transformed::no(other)),
         })?;
-        let mut tracer = RowTracer { input, columns: 0 };
+        let mut tracer = RowTracer { input: &scanned, columns: 0 };
         let plan = plan.data.transform_up(|node| tracer.rewrite(node).map(Transformed::yes))?.data;
         let operators = physical::quick(session.state().create_physical_plan(&plan).await?)?;
         let schema = operators.schema();
         let output = concat_batches(&schema, &collect(operators, session.task_ctx()).await?)?;
         let (numbers, own): (Vec<usize>, Vec<usize>) =
             (0..schema.fields().len()).partition(|at| schema.field(*at).name().starts_with(PREFIX));
-        let rows = output.project(&own)?;
+        let rows = bundles::expand_rows(&output.project(&own)?)?;
         let candidates = numbers.into_iter().filter_map(|at| output.column(at).as_primitive_opt::<UInt64Type>());
         let positions = match choose_origin(candidates, input, &rows) {
             Some(origin) => Some(invert(origin, input.num_rows())),

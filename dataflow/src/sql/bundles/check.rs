@@ -1,15 +1,16 @@
 //! Confirms that a plan treats each bundle as it would treat the columns in it.
 //!
-//! Bundles are chosen from the text alone. A query can still use columns without naming them, as `SELECT DISTINCT *` does, or
-//! match them by position, as UNION does. Such a query is planned again without bundles.
+//! Bundles are chosen from the text alone. A query can still use columns without naming them, as GROUP BY ALL does, or match
+//! different ones by position, as UNION can. Such a query is planned again without bundles.
 
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::{Distinct, Expr, Join, LogicalPlan};
 
+use super::whole_rows::is_set_operation;
 use super::{PREFIX, UNUSED, has_bundles, members, sort_key};
 
-/// Returns whether bundles only pass through the plan under their own names, or break ties.
+/// Returns whether bundles only pass through the plan under their own names, break ties, or are compared with themselves.
 pub(in crate::sql) fn only_passes_bundles(plan: &LogicalPlan) -> bool {
     let search = plan.apply_with_subqueries(|node| Ok(continue_if(node_passes_bundles(node))));
     search.is_ok_and(|end| end != TreeNodeRecursion::Stop) && !plan.schema().has_column_with_unqualified_name(UNUSED)
@@ -19,9 +20,19 @@ fn node_passes_bundles(node: &LogicalPlan) -> bool {
     match node {
         LogicalPlan::Projection(projection) => projection.expr.iter().all(|expr| is_passed_on(expr) || !uses_bundle(expr)),
         LogicalPlan::Union(union) => union.inputs.iter().all(|input| have_same_bundles(input.schema(), &union.schema)),
-        LogicalPlan::Distinct(_) if has_bundles(node.schema().as_arrow()) => false,
+        LogicalPlan::Distinct(Distinct::On(_)) if has_bundles(node.schema().as_arrow()) => false,
+        LogicalPlan::Join(join) if is_set_operation(join) && matches_by_position(join) => true,
         _ => !node.expressions().iter().any(uses_bundle),
     }
+}
+
+/// Returns whether a join compares each column with the one at the same position, and each bundle with the same bundle.
+fn matches_by_position(join: &Join) -> bool {
+    let (left, right) = (join.left.schema(), join.right.schema());
+    let is_column =
+        |key: &Expr, schema: &DFSchema, at: usize| key.try_as_col().is_some_and(|key| key.name == *schema.field(at).name());
+    let is_pair = |(at, keys): (usize, &(Expr, Expr))| is_column(&keys.0, left, at) && is_column(&keys.1, right, at);
+    have_same_bundles(left, right) && join.on.len() == left.fields().len() && join.on.iter().enumerate().all(is_pair)
 }
 
 /// Returns whether the expression is a column under its own name.

@@ -4,20 +4,23 @@
 //! them, and nowhere else in the SQL. Replacing the run by one column therefore keeps the order of the result's columns and of
 //! the columns that break ties. Bundles are defined by names, so tables with the same columns get the same bundles, as
 //! UNION ALL needs.
+//!
+//! A table whose column order cannot affect the result is first rearranged to the order of the SELECT lists.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Schema};
 use datafusion::catalog::TableProvider;
 use datafusion::sql::sqlparser::ast::{Expr, Ident, Select, SelectItem, Statement, VisitorMut};
 
 use super::table::BundledTable;
 use super::usage::{NameUsage, bare_column, have_same_qualifier};
 use super::{PREFIX, UNUSED};
-use crate::sql::TableShape;
 use crate::sql::walk::walk;
+use crate::sql::{TableShape, ViewText};
 use crate::types::WIDE_COLUMNS;
 
 /// Shorter runs of columns are not worth a bundle.
@@ -33,16 +36,17 @@ pub(in crate::sql) struct ColumnBundles {
 
 impl ColumnBundles {
     /// Returns `None` if the texts read no wide table, or no columns can be bundled.
-    pub(in crate::sql) fn choose<'a>(tables: &[TableShape], texts: impl Iterator<Item = &'a str>) -> Option<Self> {
+    pub(in crate::sql) fn choose(tables: &[TableShape], views: &[ViewText], query: &str) -> Option<Self> {
         let is_wide = |table: &TableShape| table.schema.fields().len() >= WIDE_COLUMNS;
         if !tables.iter().any(is_wide) {
             return None;
         }
-        let usage = NameUsage::read(texts)?;
+        let usage = NameUsage::read(views, query)?;
         let tables: Vec<&TableShape> = tables.iter().filter(|table| usage.mentions.contains_key(&table.name)).collect();
         let mut lists: Vec<Vec<&str>> = Vec::new();
         for table in &tables {
-            let names = table.schema.fields().iter().map(|field| field.name().as_str());
+            let order = column_order(&usage, &table.name, &table.schema);
+            let names = order.into_iter().map(|at| table.schema.field(at).name().as_str());
             lists.push(names.filter(|name| may_read(&usage, name)).collect());
         }
         lists.extend(usage.lists.iter().map(|list| list.iter().map(String::as_str).collect()));
@@ -72,10 +76,10 @@ impl ColumnBundles {
     }
 
     /// Returns the table with its bundles in place of their columns.
-    pub(in crate::sql) fn bundle_table(&self, table: Arc<dyn TableProvider>) -> Arc<dyn TableProvider> {
+    pub(in crate::sql) fn bundle_table(&self, name: &str, table: Arc<dyn TableProvider>) -> Arc<dyn TableProvider> {
         let schema = table.schema();
         let (read, unused): (Vec<usize>, Vec<usize>) =
-            (0..schema.fields().len()).partition(|at| may_read(&self.usage, schema.field(*at).name()));
+            column_order(&self.usage, name, &schema).into_iter().partition(|at| may_read(&self.usage, schema.field(*at).name()));
         let names: Vec<&str> = read.iter().map(|at| schema.field(*at).name().as_str()).collect();
         let (mut columns, mut start) = (Vec::new(), 0);
         for (bundle, length) in self.split(&names) {
@@ -107,6 +111,22 @@ impl ColumnBundles {
         }
         parts
     }
+}
+
+/// Returns the positions of a table's columns in the order in which they are bundled.
+fn column_order(usage: &NameUsage, table: &str, schema: &Schema) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..schema.fields().len()).collect();
+    if order.len() >= WIDE_COLUMNS && !usage.order_sensitive.contains(table) {
+        // The longest list decides. Columns that no list has come last.
+        let mut lists: Vec<&Vec<String>> = usage.lists.iter().collect();
+        lists.sort_by_key(|list| Reverse(list.len()));
+        let mut ranks = HashMap::new();
+        for (rank, name) in lists.into_iter().flatten().enumerate() {
+            ranks.entry(name).or_insert(rank);
+        }
+        order.sort_by_cached_key(|at| ranks.get(schema.field(*at).name()).copied().unwrap_or(usize::MAX));
+    }
+    order
 }
 
 /// Returns whether the SQL can reach a column, by its name or by `*`.

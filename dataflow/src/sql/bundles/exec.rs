@@ -20,13 +20,13 @@ use crate::physical::unary::unknown;
 use crate::physical::width;
 use crate::{rowwise, unary};
 
-/// Consecutive input columns that become one output column.
+/// Input columns that become one output column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnRun {
     /// The name of the bundle, or `None` for a single column that stays as it is.
     pub(super) bundle: Option<String>,
-    /// The number of columns.
-    pub(super) length: usize,
+    /// The positions of the columns in the input.
+    pub(super) positions: Vec<usize>,
 }
 
 /// The layout of the output of a [`BundleExec`].
@@ -46,12 +46,12 @@ impl BatchLayout {
     pub(super) fn output_schema(&self, input: &Schema) -> Result<SchemaRef> {
         match self {
             Self::Bundled(runs) => {
-                if runs.iter().map(|run| run.length).sum::<usize>() != input.fields().len() {
+                if runs.iter().flat_map(|run| &run.positions).any(|at| *at >= input.fields().len()) {
                     return internal_err!("the bundles do not match the {} columns of their scan", input.fields().len());
                 }
                 let fields = split_runs(runs, &input.fields()[..]).map(|(bundle, columns)| match bundle {
-                    Some(name) => bundle_field(name, columns.iter()),
-                    None => Arc::clone(&columns[0]),
+                    Some(name) => bundle_field(name, columns.into_iter()),
+                    None => Arc::clone(columns[0]),
                 });
                 Ok(Arc::new(Schema::new_with_metadata(fields.collect::<Fields>(), input.metadata().clone())))
             }
@@ -62,13 +62,15 @@ impl BatchLayout {
         }
     }
 
-    fn arrange(&self, batch: &RecordBatch, input: &Schema, output: &SchemaRef) -> Result<RecordBatch> {
+    pub(super) fn arrange(&self, batch: &RecordBatch, input: &Schema, output: &SchemaRef) -> Result<RecordBatch> {
         let mut columns = Vec::with_capacity(output.fields().len());
         if let Self::Bundled(runs) = self {
             for ((_, arrays), field) in split_runs(runs, batch.columns()).zip(output.fields()) {
                 columns.push(match members(field) {
-                    Some(fields) => Arc::new(StructArray::try_new(fields.clone(), arrays.to_vec(), None)?) as ArrayRef,
-                    None => Arc::clone(&arrays[0]),
+                    Some(fields) => {
+                        Arc::new(StructArray::try_new(fields.clone(), arrays.into_iter().cloned().collect(), None)?) as ArrayRef
+                    }
+                    None => Arc::clone(arrays[0]),
                 });
             }
         } else {
@@ -89,12 +91,13 @@ impl BatchLayout {
 }
 
 /// Returns the name and the items of each run.
-fn split_runs<'a, T>(runs: &'a [ColumnRun], mut items: &'a [T]) -> impl Iterator<Item = (Option<&'a str>, &'a [T])> {
-    runs.iter().map(move |run| {
-        let (own, rest) = items.split_at(run.length);
-        items = rest;
-        (run.bundle.as_deref(), own)
-    })
+fn split_runs<'a, T>(runs: &'a [ColumnRun], items: &'a [T]) -> impl Iterator<Item = (Option<&'a str>, Vec<&'a T>)> {
+    runs.iter().map(move |run| (run.bundle.as_deref(), run.positions.iter().map(|at| &items[*at]).collect()))
+}
+
+/// Returns the rows with each bundle replaced by its columns.
+pub(crate) fn expand_rows(rows: &RecordBatch) -> Result<RecordBatch> {
+    BatchLayout::Flat.arrange(rows, rows.schema_ref(), &Arc::new(flat_schema(rows.schema_ref())))
 }
 
 /// Returns the columns in a bundle. They are null where an outer join made the bundle null.

@@ -12,6 +12,7 @@
 //! | present each table with its bundles | `table` |
 //! | confirm that the plan only passes bundles on; otherwise the query is planned again without them | `check` |
 //! | break ties of an order by the columns in bundles | `sort_key` |
+//! | compare bundles for DISTINCT, UNION, INTERSECT and EXCEPT | `whole_rows` |
 //! | expand the bundles above the optimized plan | `planner` |
 //! | bundle and expand batches, without copying values | `exec` |
 //!
@@ -24,6 +25,7 @@ mod planner;
 pub(crate) mod sort_key;
 mod table;
 mod usage;
+mod whole_rows;
 
 use std::sync::Arc;
 
@@ -31,9 +33,12 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 
 pub(super) use check::only_passes_bundles;
 pub(super) use choose::ColumnBundles;
+pub(crate) use exec::expand_rows;
 pub use exec::{BatchLayout, BundleExec, ColumnRun};
 pub(crate) use planner::{BundlePlanner, expand, is_expansion};
-pub(crate) use table::BundledTable;
+pub(crate) use table::{BundledTable, bundle_rows};
+pub(crate) use whole_rows::normalize_bundle;
+pub(super) use whole_rows::normalize_compared_bundles;
 
 /// The name of every bundle starts with this. SQL that contains it is planned without bundles.
 pub(super) const PREFIX: &str = "__sheaf_columns";

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, Statistics};
-use datafusion::datasource::TableType;
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
+use datafusion::datasource::{TableType, source_as_provider};
+use datafusion::logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown};
 use datafusion::physical_plan::ExecutionPlan;
 
 use super::bundle_field;
@@ -44,6 +46,19 @@ impl BundledTable {
     }
 }
 
+/// Returns the rows of the only table of a plan in the layout in which the plan scans them.
+pub(crate) fn bundle_rows(plan: &LogicalPlan, rows: &RecordBatch) -> Result<RecordBatch> {
+    let mut found = None;
+    plan.apply_with_subqueries(|node| {
+        let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
+        found = source_as_provider(&scan.source)?.downcast_ref::<BundledTable>().cloned();
+        Ok(TreeNodeRecursion::Stop)
+    })?;
+    let Some(table) = found else { return Ok(rows.clone()) };
+    let runs = table.columns.into_iter().map(|(bundle, positions)| ColumnRun { bundle, positions });
+    BatchLayout::Bundled(runs.collect()).arrange(rows, rows.schema_ref(), &table.schema)
+}
+
 #[async_trait]
 impl TableProvider for BundledTable {
     fn schema(&self) -> SchemaRef {
@@ -72,11 +87,18 @@ impl TableProvider for BundledTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let wanted = projection.cloned().unwrap_or_else(|| (0..self.columns.len()).collect());
-        let positions = self.inner_positions(&wanted);
-        let scan = self.inner.scan(state, Some(&positions), filters, limit).await?;
-        let run = |at: &usize| ColumnRun { bundle: self.columns[*at].0.clone(), length: self.columns[*at].1.len() };
+        let mut scanned = self.inner_positions(&wanted);
+        let is_in_order = scanned.is_sorted();
+        // Tables expect a projection in ascending order, as DataFusion makes it.
+        scanned.sort_unstable();
+        let scan = self.inner.scan(state, Some(&scanned), filters, limit).await?;
+        let run = |at: &usize| {
+            let (bundle, positions) = &self.columns[*at];
+            let positions = positions.iter().map(|position| scanned.partition_point(|other| other < position));
+            ColumnRun { bundle: bundle.clone(), positions: positions.collect() }
+        };
         let runs: Vec<ColumnRun> = wanted.iter().map(run).collect();
-        if runs.iter().all(|run| run.bundle.is_none()) {
+        if is_in_order && runs.iter().all(|run| run.bundle.is_none()) {
             return Ok(scan);
         }
         Ok(Arc::new(BundleExec::try_new(scan, BatchLayout::Bundled(runs))?))

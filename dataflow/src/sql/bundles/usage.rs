@@ -2,7 +2,7 @@
 //!
 //! Names are counted among the tokens, so a use in any clause is noticed, also in one that this file does not know.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
@@ -13,8 +13,8 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 use super::PREFIX;
-use crate::sql::text;
 use crate::sql::walk::walk;
+use crate::sql::{ViewText, text};
 
 /// The use of names in a query and its views.
 #[derive(Debug, Default)]
@@ -25,6 +25,9 @@ pub(super) struct NameUsage {
     pub(super) lists: Vec<Vec<String>>,
     /// Whether a SELECT list has a `*`.
     pub(super) has_wildcard: bool,
+    /// The words of the texts that have a `*` or a window. Only such a text can depend on the order of the columns of a table
+    /// that it names: `*` returns them in that order, and a window breaks ties in it.
+    pub(super) order_sensitive: HashSet<String>,
     /// The highest position in clauses such as `ORDER BY 3`, or 0.
     pub(super) highest_position: usize,
     /// Whether a `*` leaves columns out, which moves the others to lower positions.
@@ -32,23 +35,34 @@ pub(super) struct NameUsage {
 }
 
 impl NameUsage {
-    /// Reads the texts. Returns `None` if one is invalid, or may refer to columns in a way that bundles would change.
-    pub(super) fn read<'a>(texts: impl Iterator<Item = &'a str>) -> Option<Self> {
+    /// Reads a query and its views. Returns `None` if one is invalid, or may refer to columns in a way that bundles would change.
+    pub(super) fn read(views: &[ViewText], query: &str) -> Option<Self> {
         let mut usage = Self::default();
-        for sql in texts {
+        // The tables that a view has replaced. Later texts cannot read them.
+        let mut replaced = HashSet::new();
+        let views = views.iter().map(|view| (view.sql.as_str(), view.again.then_some(&view.name)));
+        for (sql, replaces) in views.chain([(query, None)]) {
             let mut statement = text::parse(sql, "").ok().filter(|_| !sql.contains(PREFIX))?;
+            let had_wildcard = std::mem::take(&mut usage.has_wildcard);
             if walk(&mut statement, &mut usage).is_break() {
                 return None;
             }
-            for token in Tokenizer::new(&GenericDialect {}, sql).tokenize().ok()? {
+            let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().ok()?;
+            let has_window = tokens.iter().any(|token| matches!(token, Token::Word(word) if word.keyword == Keyword::OVER));
+            for token in tokens {
                 let name = match token {
                     Token::Word(word) if word.keyword == Keyword::NATURAL => return None,
                     Token::Word(word) => word.value,
                     Token::SingleQuotedString(text) | Token::DoubleQuotedString(text) => text,
                     _ => continue,
                 };
+                if (usage.has_wildcard || has_window) && !replaced.contains(&name) {
+                    usage.order_sensitive.insert(name.clone());
+                }
                 *usage.mentions.entry(name).or_default() += 1;
             }
+            usage.has_wildcard |= had_wildcard;
+            replaced.extend(replaces.cloned());
         }
         (usage.highest_position == 0 || !usage.has_exclusion).then_some(usage)
     }

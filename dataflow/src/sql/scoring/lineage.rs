@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, TableReference};
 use datafusion::logical_expr::utils::{merge_schema, split_conjunction};
@@ -10,6 +10,7 @@ use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, Join, 
 
 use super::joins::JoinSide;
 use super::predicates::unmark;
+use crate::sql::bundles::members;
 
 /// Indices into [`ColumnLineage::origins`].
 pub(super) type OriginSet = BTreeSet<usize>;
@@ -73,7 +74,8 @@ pub(super) struct JoinInput {
 /// The lineage of a plan.
 #[derive(Default)]
 pub(super) struct ColumnLineage {
-    /// `None` stands for the result of an aggregate, a window function or a subquery, or for the input of a join.
+    /// `None` stands for the result of an aggregate, a window function or a subquery, for the input of a join, or for
+    /// a bundle of columns.
     pub origins: Vec<Option<ScanColumn>>,
     pub outputs: Vec<(String, ValueSources)>,
     pub predicates: Vec<PredicateUse>,
@@ -86,6 +88,8 @@ pub(super) struct ColumnLineage {
     pub computed: OriginSet,
     /// The origins of expressions that give other results for a whole float than for the same integer.
     pub integer_sensitive: OriginSet,
+    /// The number of columns in each origin that is a bundle. Their origins follow that of the bundle.
+    bundle_lengths: HashMap<usize, usize>,
 }
 
 /// The input columns of a plan node by name, and those of the enclosing queries.
@@ -125,12 +129,36 @@ enum RowConsumer {
 }
 
 impl ColumnLineage {
-    /// Traces a plan whose views are inlined.
+    /// Traces a plan whose views are inlined. The result is in terms of single columns, also if the plan has bundles.
     pub fn trace(plan: &LogicalPlan) -> Self {
         let mut lineage = Self::default();
         let sources = lineage.trace_node(plan, None, RowConsumer::Result);
-        lineage.outputs = plan.schema().fields().iter().map(|field| field.name().clone()).zip(sources).collect();
+        for (field, sources) in plan.schema().fields().iter().zip(sources) {
+            lineage.add_output(field, sources);
+        }
+        let Self { predicates, conditions, keys, computed, integer_sensitive, bundle_lengths, .. } = &mut lineage;
+        let tested = predicates.iter_mut().flat_map(|predicate| [&mut predicate.sources.direct, &mut predicate.sources.all]);
+        for origins in tested.chain([conditions, keys, computed, integer_sensitive]) {
+            expand_bundles(origins, bundle_lengths);
+        }
         lineage
+    }
+
+    /// Records an output column, or each column of an output bundle.
+    fn add_output(&mut self, field: &Field, mut sources: ValueSources) {
+        let lengths = &self.bundle_lengths;
+        let Some(columns) = members(field) else {
+            expand_bundles(&mut sources.direct, lengths);
+            expand_bundles(&mut sources.all, lengths);
+            self.outputs.push((field.name().clone(), sources));
+            return;
+        };
+        // A bundle only passes through the plan, so each of its columns comes from the same column of the scanned bundles.
+        for (at, column) in columns.iter().enumerate() {
+            let member = |origin: &usize| if lengths.contains_key(origin) { origin + 1 + at } else { *origin };
+            let [direct, all] = [&sources.direct, &sources.all].map(|origins| origins.iter().map(member).collect::<OriginSet>());
+            self.outputs.push((column.name().clone(), ValueSources { direct, all }));
+        }
     }
 
     /// Returns the sources of each output column of a node.
@@ -230,12 +258,7 @@ impl ColumnLineage {
         };
         match plan {
             LogicalPlan::TableScan(scan) => {
-                let columns = scan.projected_schema.fields().iter().map(|field| ScanColumn {
-                    table: scan.table_name.table().to_owned(),
-                    column: field.name().clone(),
-                    is_temporal: field.data_type().is_temporal(),
-                });
-                columns.map(|column| self.new_origin(Some(column), OriginSet::new())).collect()
+                scan.projected_schema.fields().iter().map(|field| self.new_scan_origin(scan.table_name.table(), field)).collect()
             }
             LogicalPlan::Projection(projection) => projection.expr.iter().map(|expr| self.trace_value(expr, scope)).collect(),
             LogicalPlan::Distinct(Distinct::On(on)) => on.select_expr.iter().map(|expr| self.trace_value(expr, scope)).collect(),
@@ -255,6 +278,21 @@ impl ColumnLineage {
             LogicalPlan::Join(_) => plan.schema().columns().iter().map(|column| scope.find(column)).collect(),
             _ => (0..width).map(by_position).collect(),
         }
+    }
+
+    fn new_scan_origin(&mut self, table: &str, field: &Field) -> ValueSources {
+        let scanned = |field: &Field| {
+            Some(ScanColumn {
+                table: table.to_owned(),
+                column: field.name().clone(),
+                is_temporal: field.data_type().is_temporal(),
+            })
+        };
+        let Some(columns) = members(field) else { return self.new_origin(scanned(field), OriginSet::new()) };
+        self.bundle_lengths.insert(self.origins.len(), columns.len());
+        let bundle = self.new_origin(None, OriginSet::new());
+        self.origins.extend(columns.iter().map(|column| scanned(column)));
+        bundle
     }
 
     fn new_origin(&mut self, column: Option<ScanColumn>, mut inputs: OriginSet) -> ValueSources {
@@ -312,6 +350,12 @@ impl ColumnLineage {
         self.integer_sensitive.extend(sources.all.iter().filter(|_| is_sensitive));
         sources
     }
+}
+
+/// Replaces the origin of each bundle by the origins of its columns.
+fn expand_bundles(origins: &mut OriginSet, lengths: &HashMap<usize, usize>) {
+    let columns = |origin: usize| lengths.get(&origin).map_or(origin..origin + 1, |length| origin + 1..origin + 1 + length);
+    *origins = origins.iter().copied().flat_map(columns).collect();
 }
 
 /// Functions with a numeric result that reject floats, or treat them differently from integers.

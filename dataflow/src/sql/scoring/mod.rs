@@ -27,8 +27,9 @@ use self::lineage::ColumnLineage;
 use self::predicates::PredicateCounter;
 use self::tables::TableComparison;
 use self::usage::{ColumnSet, QueryUsage, columns_of};
+use super::bundles::{ColumnBundles, only_passes_bundles};
 use super::catalog::{Names, Scope};
-use super::{TableShape, ViewText, history, plan_as_written, view_texts, whole_table};
+use super::{TableShape, ViewText, deadline, history, plan_as_written, view_texts, whole_table};
 use crate::dataset::View;
 
 /// The name under which the job's own query becomes a view, if output columns are removed from it.
@@ -154,7 +155,17 @@ async fn plan_views(
     query: &JobQuery,
     now_ns: i64,
 ) -> Result<LogicalPlan, JobError> {
-    let mut scope = Scope::new(session, tables)?;
+    let bundles = ColumnBundles::choose(tables, &query.views, &query.text);
+    if bundles.is_some()
+        && let Ok(plan) = deadline::limit(plan_in_scope(Scope::new(session, tables, bundles)?, job, query, now_ns)).await
+        && only_passes_bundles(&plan)
+    {
+        return Ok(plan);
+    }
+    deadline::limit(plan_in_scope(Scope::new(session, tables, None)?, job, query, now_ns)).await
+}
+
+async fn plan_in_scope(mut scope: Scope, job: &Job, query: &JobQuery, now_ns: i64) -> Result<LogicalPlan, JobError> {
     let known = Names::default();
     for view in &query.views {
         let (view_sql, _) = history::specialize_view(&view.sql, &scope)?;

@@ -3,8 +3,7 @@
 //! DataFusion 55 looks a column up by searching the schema, and compares each expression of a SELECT list with all earlier
 //! ones, so a projection of 20,000 columns takes minutes to plan. A projection of all columns changes nothing, and the optimizer
 //! removes it in the end. It is therefore never built: the `*` is replaced by a constant before planning, and the projection of
-//! that constant is removed afterwards. This serves the plans that are made without [`crate::sql::bundles`], such as those that
-//! score rows as they pass.
+//! that constant is removed afterwards. This serves the plans that are made without [`crate::sql::bundles`].
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

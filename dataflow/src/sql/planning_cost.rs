@@ -1,0 +1,93 @@
+//! Rejects queries that would take many minutes to plan, before the optimizer starts.
+//!
+//! DataFusion 55 takes time quadratic in the columns of a step and in the number of subqueries. Each branch of a union is a task
+//! that receives the plan of all branches, which is quadratic too. A bundle counts as one column here.
+
+use std::ops::ControlFlow;
+
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::sqlparser::ast::{Select, Statement, VisitorMut};
+use sheaf_job::JobError;
+
+use super::limits::MAX_COLUMNS;
+use super::message;
+use super::walk::walk;
+
+/// The sum of the squared widths of all SELECT lists, aggregates and DISTINCTs. Two steps of 10,000 columns reach it.
+const MAX_SQUARED_COLUMNS: u64 = 200_000_000;
+/// The UNION operators of a query, and also its subqueries in expressions.
+const MAX_BRANCHES: usize = 500;
+
+/// Checks the SELECT lists as they are written, because building their plan is quadratic already.
+pub(super) fn check_statement(statement: &mut Statement, path: &str) -> Result<(), JobError> {
+    let mut widths = StepWidths::default();
+    let _ = walk(statement, &mut widths);
+    widths.check(path)
+}
+
+/// Checks a plan whose views are inlined and whose wildcards are expanded.
+pub(super) fn check_plan(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
+    let (mut widths, mut unions, mut subqueries) = (StepWidths::default(), 0, 0);
+    let visit = plan.apply_with_subqueries(|node| {
+        match node {
+            LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_) => {
+                widths.add(node.schema().fields().len());
+            }
+            LogicalPlan::Union(union) => unions += union.inputs.len().saturating_sub(1),
+            LogicalPlan::Subquery(_) => subqueries += 1,
+            _ => {}
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    visit.map_err(|e| JobError::at(path, message(&e)))?;
+    for (count, what, remedy) in [
+        (unions, "UNION operators", "write constant rows as one VALUES list, or put them into a file"),
+        (subqueries, "subqueries in expressions", "compute the values in one subquery, and join it"),
+    ] {
+        if count > MAX_BRANCHES {
+            return Err(
+                JobError::at(path, format!("the query has {count} {what}, at most {MAX_BRANCHES} are allowed")).hint(remedy)
+            );
+        }
+    }
+    widths.check(path)
+}
+
+#[derive(Default)]
+struct StepWidths {
+    widest: usize,
+    sum_of_squares: u64,
+}
+
+impl StepWidths {
+    fn add(&mut self, width: usize) {
+        self.widest = self.widest.max(width);
+        self.sum_of_squares = self.sum_of_squares.saturating_add((width as u64).saturating_pow(2));
+    }
+
+    fn check(&self, path: &str) -> Result<(), JobError> {
+        let Self { widest, sum_of_squares } = *self;
+        let what = if widest > MAX_COLUMNS {
+            format!("a step of the query has {widest} columns, at most {MAX_COLUMNS} are allowed")
+        } else if sum_of_squares > MAX_SQUARED_COLUMNS {
+            format!(
+                "the query is too wide to plan: it handles up to {widest} columns individually, and the squares of the widths of \
+                 its steps add up to {sum_of_squares}, at most {MAX_SQUARED_COLUMNS} is allowed"
+            )
+        } else {
+            return Ok(());
+        };
+        let remedy = "select fewer columns, pass columns on unchanged with `*`, or transform them with feature steps";
+        Err(JobError::at(path, what).hint(remedy))
+    }
+}
+
+impl VisitorMut for StepWidths {
+    type Break = ();
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        self.add(select.projection.len());
+        ControlFlow::Continue(())
+    }
+}
