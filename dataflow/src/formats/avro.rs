@@ -1,5 +1,9 @@
 //! Avro container files.
 
+mod framing;
+
+use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UnionArray};
@@ -10,18 +14,30 @@ use arrow_avro::reader::ReaderBuilder;
 use super::{BATCH_ROWS, Input, RowFormat, Rows};
 use crate::rowwise::cast_strict;
 use crate::{table, types};
+pub(super) use framing::SYNC_MARKER_BYTES;
+use framing::{BlockPosition, FramedInput};
 
 pub(super) struct Avro;
 
 impl RowFormat for Avro {
     fn rows(&self, file: Input, _: Option<&Schema>) -> Result<Rows, String> {
         let failed = |error| format!("not readable as Avro: {error}");
+        let position = Rc::new(Cell::new(BlockPosition::Header));
+        let file = FramedInput { file, position: Rc::clone(&position) };
         let reader = ReaderBuilder::new().with_batch_size(BATCH_ROWS).build(file).map_err(failed)?;
+        position.set(BlockPosition::Start);
         // A file without rows has columns all the same.
         let none = RecordBatch::new_empty(reader.schema());
         let batches = std::iter::once(Ok(none)).chain(reader);
         Ok(Box::new(batches.map(move |batch| batch.and_then(|batch| without_unions(&batch)).map_err(failed))))
     }
+}
+
+/// Returns the length of the header, including its marker, if these first bytes of a file contain a valid one.
+pub(super) fn measure_header(head: &[u8]) -> Option<usize> {
+    let mut rest = head;
+    let is_valid = ReaderBuilder::new().build(&mut rest).is_ok();
+    is_valid.then_some(head.len() - rest.len())
 }
 
 /// Numbers of several types as those of one that holds them all.

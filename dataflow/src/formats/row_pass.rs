@@ -11,6 +11,7 @@ use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use sheaf_job::Format;
 
+use super::avro::{SYNC_MARKER_BYTES, measure_header};
 use super::{FOUND, FileBytes, MAX_COLUMNS, RowFormat, json, of, options, raw};
 use crate::error::DataError;
 use crate::inspect::schema_tasks::{FilePass, InputError, RangeSummary, read_tail};
@@ -21,8 +22,6 @@ use crate::{types, vectors};
 
 /// The extensions of compressed files, which cannot be read from the middle.
 const COMPRESSED: [&str; 4] = [".gz", ".zst", ".bz2", ".xz"];
-/// The length of the marker that ends the header and every block of an Avro file.
-const SYNC_MARKER_BYTES: u64 = 16;
 /// The bytes at the start of an Avro file that are searched for the end of its header.
 const AVRO_HEADER_WINDOWS: [u64; 2] = [64 << 10, 4 << 20];
 
@@ -185,12 +184,10 @@ impl RowPass {
         if self.0 != Format::Avro {
             return Ok(Some((Bytes::new(), Bytes::from_static(b"\n"))));
         }
-        let size = object.file().size;
-        let marker = object.read(size.saturating_sub(SYNC_MARKER_BYTES)..size).await?;
         for length in AVRO_HEADER_WINDOWS {
-            let head = object.read(0..size.min(length)).await?;
-            if let Some(position) = memchr::memmem::find(&head, &marker) {
-                return Ok(Some((head.slice(..position + marker.len()), marker)));
+            let head = object.read(0..object.file().size.min(length)).await?;
+            if let Some(end) = measure_header(&head) {
+                return Ok(Some((head.slice(..end), head.slice(end - SYNC_MARKER_BYTES as usize..end))));
             }
         }
         Ok(None)

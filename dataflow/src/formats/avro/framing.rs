@@ -1,0 +1,85 @@
+//! Detects an Avro file that ends within a block. arrow-avro 59 drops such a block without an error (unreported).
+
+use std::cell::Cell;
+use std::io::{self, BufRead, Read};
+use std::rc::Rc;
+
+use crate::formats::Input;
+
+/// The length of the marker that ends the header and every block.
+pub(in crate::formats) const SYNC_MARKER_BYTES: u64 = 16;
+
+/// The part of a block that the next byte belongs to. Counts and sizes are variable-length zigzag integers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BlockPosition {
+    /// The file's header, which is not examined.
+    Header,
+    /// The first byte of a block.
+    Start,
+    /// A later byte of the record count.
+    Count,
+    /// The size, with the bits that have been read and their number.
+    Size { bits: u64, shift: u32 },
+    /// The data or the marker, with the number of bytes that remain.
+    Body(u64),
+}
+
+impl BlockPosition {
+    fn advance(mut self, mut bytes: &[u8]) -> Self {
+        while let Some(&byte) = bytes.first() {
+            let (is_last, mut used) = (byte < 0x80, 1);
+            self = match self {
+                Self::Header => return self,
+                Self::Start | Self::Count if is_last => Self::Size { bits: 0, shift: 0 },
+                Self::Start | Self::Count => Self::Count,
+                Self::Size { bits, shift } => {
+                    // The decoder rejects sizes that are negative or too long.
+                    let bits = bits | u64::from(byte & 0x7f).checked_shl(shift).unwrap_or(0);
+                    if is_last { Self::Body(bits / 2 + SYNC_MARKER_BYTES) } else { Self::Size { bits, shift: shift + 7 } }
+                }
+                Self::Body(remaining) => {
+                    used = remaining.min(bytes.len() as u64) as usize;
+                    if remaining == used as u64 { Self::Start } else { Self::Body(remaining - used as u64) }
+                }
+            };
+            bytes = &bytes[used..];
+        }
+        self
+    }
+}
+
+/// A file whose end is an error unless it is the end of a block.
+pub(super) struct FramedInput {
+    pub(super) file: Input,
+    /// Shared with the caller, which sets it to [`BlockPosition::Start`] once the decoder has read the header.
+    pub(super) position: Rc<Cell<BlockPosition>>,
+}
+
+impl BufRead for FramedInput {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        let buffer = self.file.fill_buf()?;
+        if buffer.is_empty() && !matches!(self.position.get(), BlockPosition::Header | BlockPosition::Start) {
+            let message = "the last block is incomplete, so the file is truncated or still being written";
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
+        }
+        Ok(buffer)
+    }
+
+    fn consume(&mut self, amount: usize) {
+        // The consumed bytes are still buffered, so this neither reads nor fails.
+        if amount > 0
+            && let Ok(buffer) = self.file.fill_buf()
+        {
+            self.position.set(self.position.get().advance(&buffer[..amount]));
+        }
+        self.file.consume(amount);
+    }
+}
+
+impl Read for FramedInput {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let amount = self.fill_buf()?.read(out)?;
+        self.consume(amount);
+        Ok(amount)
+    }
+}
