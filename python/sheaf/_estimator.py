@@ -122,13 +122,13 @@ class Estimator(Parameterized):
         steps = params.pop("features", None)
         layout = FeatureLayout.infer(
             train.matrix,
-            takes_sparse=self.algorithm in _LINEAR,
+            has_constraints=bool(params.get("monotone") or params.get("interactions")),
             takes_missing=self._takes_missing,
             has_steps=bool(steps),
         )
         if layout.is_sparse:
             steps = [{"sparse_vector": {"columns": SPARSE_COLUMN, "size": len(layout.names)}}]
-            params = _DENSE_DEFAULTS | params
+            params = _DENSE_DEFAULTS | params if self.algorithm in _LINEAR else params
         elif layout.categories and not steps and not self._takes_text:
             steps = [{"one_hot": "*"}]
 
@@ -238,10 +238,13 @@ class Estimator(Parameterized):
             raise AttributeError(f"{type(self).__name__} has no feature_importances_; only supervised trees have them")
         self._check_fitted()
         gains = {name: one["gain"] for name, one in self.model_.record["importances"].items()}
-        derived = sorted(set(gains) - set(self._layout.names))
+        names = self._layout.names
+        if self._layout.is_sparse:
+            names = [f"{SPARSE_COLUMN}[{at}]" for at in range(len(names))]
+        derived = sorted(set(gains) - set(names))
         if derived:
             raise AttributeError(f"the feature {derived[0]!r} is not a column of X; use model_.importances instead")
-        values = np.asarray([gains.get(name, 0.0) for name in self._layout.names])
+        values = np.asarray([gains.get(name, 0.0) for name in names])
         return np.asarray(values / values.sum()) if values.any() else values
 
 
@@ -365,6 +368,8 @@ class Clusterer(ClusterMixin, Estimator):
     def cluster_centers_(self) -> Array:
         """The centres, `(n_clusters, n_features)`. If steps changed the columns, these are sorted by name."""
         self._check_fitted()
+        if self._layout.is_sparse:
+            return np.asarray(self.model_._artifact["model"]["clusters"]["centres"])
         centres = self.model_.record["centres"]
         names = self._layout.names if sorted(centres[0]) == sorted(self._layout.names) else sorted(centres[0])
         return np.asarray([[centre[name] for name in names] for centre in centres])

@@ -121,16 +121,18 @@ class FeatureLayout:
     requires_finite: bool
 
     @classmethod
-    def infer(cls, matrix: FeatureMatrix, *, takes_sparse: bool, takes_missing: bool, has_steps: bool) -> FeatureLayout:
-        """Chooses the layout for a training matrix. Feature steps of the user see the columns as they are."""
+    def infer(
+        cls, matrix: FeatureMatrix, *, has_constraints: bool, takes_missing: bool, has_steps: bool
+    ) -> FeatureLayout:
+        """Chooses the layout for a training matrix. Feature steps and constraints need separate, named columns."""
         requires_finite = not (takes_missing or has_steps)
         if matrix.is_sparse:
             names = [f"x{at}" for at in range(matrix.shape[1])]
-            is_sparse = takes_sparse and not has_steps and len(names) > _NARROW
+            is_sparse = not (has_constraints or has_steps) and len(names) > _NARROW
             if not is_sparse and len(names) > _WIDEST:
                 raise ValueError(
-                    f"X has {len(names)} sparse columns, but only linear models without `features` take more than "
-                    f"{_WIDEST}; use one of those, or reduce the columns first, for example with TruncatedSVD"
+                    f"X has {len(names)} sparse columns, but `features`, `monotone` and `interactions` allow at most "
+                    f"{_WIDEST}; remove these parameters, or reduce the columns first, for example with TruncatedSVD"
                 )
             floats = frozenset(() if has_steps or matrix.data.dtype.kind == "f" else names)
             return cls(names, False, {}, floats, is_sparse, requires_finite)
@@ -229,8 +231,8 @@ def _as_category(column: pa.ChunkedArray, kind: pa.DataType, name: str) -> pa.Ch
 
 
 def encode_sparse_rows(X: Any, width: int) -> pa.Table:
-    """Converts a matrix to the input of a linear model that an estimator has fitted on `width` sparse columns."""
-    layout = FeatureLayout([f"x{at}" for at in range(width)], False, {}, frozenset(), True, True)
+    """Converts a matrix to the input of a model that an estimator has fitted on `width` sparse columns."""
+    layout = FeatureLayout([f"x{at}" for at in range(width)], False, {}, frozenset(), True, False)
     return pa.concat_tables(layout.blocks(read_matrix(X), "the model"))
 
 

@@ -158,8 +158,8 @@ class Inputs(Case):
         np.testing.assert_allclose(probabilities, theirs.predict_proba(rows), atol=1e-5)
         np.testing.assert_allclose(ours.coef_, theirs.coef_[0], atol=1e-5)
         np.testing.assert_allclose(ours.model_.predict(rows)["probability"], theirs.predict_proba(rows)[:, 1], 0, 1e-5)
-        with self.assertRaisesRegex(ValueError, "50000 sparse columns, but only linear models"):
-            estimators.RandomForestClassifier().fit(rows, target)
+        with self.assertRaisesRegex(ValueError, "50000 sparse columns, but `features`, `monotone` and"):
+            estimators.RandomForestClassifier(monotone={"x3": 1}).fit(rows, target)
 
     def test_sparse_and_dense_rows_give_the_same_model(self) -> None:
         random = np.random.default_rng(6)
