@@ -209,7 +209,18 @@ async fn check_errors(stores: &Stores, job: &Job, planned: &Planned, now_ns: i64
 fn unfit(job: &Job, fitting: &Fitting) -> Option<JobError> {
     let details = job.predict.as_ref().map(|section| &section.details);
     let refused = fitting.refused_by_learner(job).or_else(|| details?.too_wide(fitting.outline().features.len()));
-    refused.or_else(|| not_exported(job, fitting))
+    refused.or_else(|| not_exported(job, fitting)).or_else(|| reject_sparse_contributions(job, fitting))
+}
+
+/// Returns an error if the job asks for the contributions of trees over sparse features.
+fn reject_sparse_contributions(job: &Job, fitting: &Fitting) -> Option<JobError> {
+    job.predict.as_ref()?.details.explain?;
+    let learner = job.train.as_ref()?.algorithm.as_str();
+    let has_leaves = registry::ALGORITHMS.iter().any(|entry| entry.name == learner && entry.details.contains(&"leaves"));
+    (has_leaves && fitting.outline().is_sparse()).then(|| {
+        JobError::at("predict.explain", "contributions are not available for trees over sparse features")
+            .hint("remove `explain`, and use the model's importances instead")
+    })
 }
 
 /// What is published in a format that cannot hold it.

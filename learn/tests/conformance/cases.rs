@@ -221,7 +221,7 @@ pub fn task_of(name: &str, params: &Value) -> Option<Task> {
     sheaf_learn::registry::task(name, &serde_json::from_value(params.clone()).unwrap())
 }
 
-/// The schema without what a learner does not read, and with its classes: trees take no sparse slots.
+/// The schema without what a learner does not read, and with its classes: trees do not mix sparse and dense features.
 fn schema_of(entry: &Entry, params: &Value) -> Schema {
     let mut schema = schema();
     if task_of(entry.name, params) == Some(Task::Multiclass) {
