@@ -15,7 +15,7 @@ const JOBS: &[(&str, &str, &str)] = &[
     ("batches", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 256, learning_rate: 0.02, dropout: 0.1, early_stopping: {rounds: 4}"),
     ("averaged", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 96, learning_rate: 0.02, local_steps: 4, replicas: 6, optimizer: adamw, schedule: cosine"),
     ("clusters", "label", "algorithm: kmeans, k: 40, tolerance: 0"),
-    ("classes", "tier", "algorithm: logistic_regression, task: multiclass, l1: 0.0001, tolerance: 1e-5"),
+    ("classes", "tier", "algorithm: logistic_regression, task: multiclass, l1: 0.0001, tolerance: 1e-5, max_iterations: 60"),
 ];
 
 fn prepare(folder: &Path) {

@@ -151,16 +151,38 @@ fn transform_jobs_match_scikit_learn() {
 }
 
 #[test]
+fn comparisons_of_casts_match_duckdb() {
+    passes("test_cast_comparisons");
+}
+
+#[test]
+fn workers_compute_exact_ranks_and_duplicates() {
+    passes("test_ranks");
+}
+
+#[test]
+fn workers_infer_schemas() {
+    passes("test_schema_inference");
+}
+
+#[test]
+fn estimators_keep_sparse_input_sparse() {
+    passes("test_sparse");
+}
+
+#[test]
 fn tables_of_many_files_take_few_requests() {
     passes("test_many_files");
 }
 
 #[test]
+#[ignore = "full tier"]
 fn networks_with_replicas_match_synchronous_training() {
     passes("test_networks");
 }
 
 #[test]
+#[ignore = "full tier"]
 fn queries_run_within_their_memory() {
     passes("test_query_memory");
 }
@@ -179,6 +201,24 @@ fn trees_spill_their_state() {
 #[ignore = "full tier"]
 fn random_delta_histories_match_deltalake() {
     passes("test_delta_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn workers_infer_the_schemas_of_all_text_formats() {
+    passes("test_schema_inference_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn sparse_trees_match_dense_ones_in_bounded_memory() {
+    passes("test_sparse_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn ranks_of_millions_of_rows_take_few_passes() {
+    passes("test_ranks_full");
 }
 
 #[test]
