@@ -52,13 +52,16 @@ class OversizedInput(Case):
         self.assertLessEqual(len(table["warnings"]), 11)
 
     def test_sql_chains(self):
+        def union(branch, count):
+            return " UNION ALL ".join([branch] * count)
+
         for statement, words in [
             ("SELECT a" + "['k']" * 90_000 + " FROM (SELECT 1 AS a)", "too many operators"),
             ("SELECT CAST(1 AS " + "STRUCT<a INT, b " * 30_000 + "INT" + " >" * 30_000 + ")", "levels of parentheses"),
             ("SELECT 1, 2" + " UNION SELECT 1, 2" * 50_000, "too many queries"),
             ("SELECT " + ", ".join(f"rank() OVER (ORDER BY {n} + 1)" for n in range(1500)), "different windows"),
             ("SELECT " + ", ".join(f"{n} AS c{n}" for n in range(15_000)), "too wide to plan"),
-            ("SELECT 1" + " UNION ALL SELECT 1" * 501, "501 UNION operators, at most 500"),
+            (f"WITH u AS ({union('SELECT 1', 51)}) {union('SELECT * FROM u', 10)}", "509 UNION operators, at most 500"),
             ("SELECT " + ", ".join(f"(SELECT 1) AS c{n}" for n in range(501)), "501 subqueries in expressions"),
             # The parser would try each of these keywords in two ways.
             ("SELECT " + "INTERVAL " * 45 + ")", "syntax error inside deeply nested"),

@@ -60,8 +60,9 @@ pub fn peer_unreachable(case: &Case) -> Figures {
     same(&cluster, &shown, &undisturbed);
     let log = cluster.log();
     assert!(log.contains("the worker at 127.0.0.2:") && log.contains("reduce-scatter failed twice"), "{}", cluster.logs());
-    let repeated = log.matches("is computed again").count();
-    assert!(repeated <= 10, "{repeated} steps were repeated");
+    // Each stage finds the fault out for itself, but only training has enough steps to show the growing pauses.
+    let repeated = log.lines().filter(|line| line.contains("is computed again") && line.contains(r#""phase":"train""#)).count();
+    assert!((2..=10).contains(&repeated), "{repeated} steps of training were repeated");
     cluster.finish();
     vec![format!("{repeated} steps were repeated; the model and losses are the undisturbed ones")]
 }
