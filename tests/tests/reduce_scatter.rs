@@ -30,6 +30,7 @@ fn trees_of_owners_survive_a_kill_a_join_and_a_new_coordinator() {
     cluster.announce(&["computed again", "reduce-scatter failed twice"]);
     write_job(cluster.folder());
     assert_eq!(cluster.train_through_faults("job.yaml", [8, 40]), undisturbed);
-    assert!(cluster.log().contains("is computed again"), "no step lost an owner:\n{}", cluster.logs());
+    // Whether a step is repeated depends on the moment of the kill. The fault matrix has the row that forces it.
+    assert!(cluster.log().contains("lost between steps"), "no owner was lost during training:\n{}", cluster.logs());
     cluster.finish();
 }
