@@ -1,4 +1,4 @@
-"""Whole jobs from Parquet beside scikit-learn, over the rows of learn/examples/clusters_speed.rs.
+"""Whole jobs from Parquet beside scikit-learn, over the rows of crates/learn/examples/clusters_speed.rs.
 
     pip install scikit-learn pyarrow
     python measure.py PROGRAM kmeans [ROWS]      k = 20 over 1,000,000 x 20, one start, means of five seeds

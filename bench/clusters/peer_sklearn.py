@@ -1,4 +1,4 @@
-"""The fits of `learn/examples/clusters_speed.rs` in scikit-learn, on one thread, over the rows that it wrote:
+"""The fits of `crates/learn/examples/clusters_speed.rs` in scikit-learn, on one thread, over the rows that it wrote:
 
 python peer_sklearn.py FILE COLUMNS
 """

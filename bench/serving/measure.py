@@ -117,7 +117,7 @@ def theirs(features: pa.Table) -> np.ndarray:
     matrix = frame.to_numpy(dtype=float)
     given = model.graph.input[0]
     kind = onnx.helper.tensor_dtype_to_np_dtype(given.type.tensor_type.elem_type)
-    # Numbers are rounded up to those of the model: docs/onnx.md.
+    # Numbers are rounded up to those of the model: docs/guides/onnx.md.
     near = matrix.astype(kind)
     matrix = np.where(near < matrix, np.nextafter(near, kind.type(np.inf)), near)
     signature = mlflow.models.infer_signature(matrix)

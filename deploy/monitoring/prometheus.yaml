@@ -1,4 +1,4 @@
-# What your Prometheus needs. Coordinators and workers are not scraped from here: their agents send (docs/cloud.md).
+# What your Prometheus needs. Coordinators and workers are not scraped from here: their agents send (docs/operations/cloud.md).
 rule_files: [rules.yaml]
 scrape_configs:
   - job_name: sheaf-serve

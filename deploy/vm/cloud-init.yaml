@@ -1,5 +1,5 @@
 #cloud-config
-# Makes a new machine a worker. A template: Terraform or you fill in the names in braces (docs/cloud.md).
+# Makes a new machine a worker. A template: Terraform or you fill in the names in braces (docs/operations/cloud.md).
 # Every user of a machine can read its user data, so the credential is fetched and does not stand here.
 runcmd:
   - |

@@ -4,7 +4,7 @@
 #   SHEAF_JOIN=c1.example.net:7433 SHEAF_ALLOW='s3://lake/data s3://lake/sheaf' SHEAF_CLOUD=none sh join.sh CREDENTIAL
 #
 # CREDENTIAL is a file with a join token (one host), or with `cat ca.pem NAME.pem NAME.key` (a group).
-# docs/cloud.md has the settings. Running it again changes them, or the program, and restarts the worker.
+# docs/operations/cloud.md has the settings. Running it again changes them, or the program, and restarts the worker.
 set -eu
 here=$(dirname "$0")
 admin=127.0.0.1:9433

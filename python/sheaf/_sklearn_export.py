@@ -1,4 +1,4 @@
-"""Describes a fitted scikit-learn estimator or pipeline in the form that `records/src/foreign/sklearn.rs` reads."""
+"""Describes a fitted scikit-learn estimator or pipeline in the form that `crates/records/src/foreign/sklearn.rs` reads."""
 
 from __future__ import annotations
 

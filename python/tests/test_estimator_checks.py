@@ -16,7 +16,7 @@ from sheaf._estimator import Estimator
 
 WEIGHTS_AS_REPEATS = {"check_sample_weight_equivalence_on_dense_data", "check_sample_weight_equivalence_on_sparse_data"}
 
-# docs/python.md explains each of these.
+# docs/guides/python.md explains each of these.
 EXCEPTIONS = {
     "DecisionTreeClassifier": WEIGHTS_AS_REPEATS,
     "ExtraTreesClassifier": WEIGHTS_AS_REPEATS,

@@ -16,11 +16,11 @@ ROOT = Path(__file__).parents[2]
 class Pages(Case):
     def test_the_page_runs_from_its_first_line_to_its_last(self) -> None:
         shutil.copytree(ROOT / "examples" / "breast-cancer", "examples/breast-cancer")
-        blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "python.md").read_text(), re.M | re.S)
+        blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/guides/python.md").read_text(), re.M | re.S)
         self.assertGreater(len(blocks), 5)
         names: dict[str, object] = {}
         for block in blocks:
-            exec(compile(block, "docs/python.md", "exec"), names)
+            exec(compile(block, "docs/guides/python.md", "exec"), names)
         self.assertGreater(names["run"].metrics.test.auc, 0.95)
 
     def test_the_notebooks_say_what_their_pages_say(self) -> None:

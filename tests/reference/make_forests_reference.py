@@ -3,7 +3,7 @@
     pip install numpy scikit-learn==1.9.1
     python tests/reference/make_forests_reference.py > tests/reference/forests.json
 
-The tables are made again, number for number, by `learn/tests/forests_golden.rs`.
+The tables are made again, number for number, by `crates/learn/tests/forests_golden.rs`.
 """
 
 import json

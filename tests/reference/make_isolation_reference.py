@@ -3,7 +3,7 @@
     pip install numpy scikit-learn==1.9.1
     python tests/reference/make_isolation_reference.py > tests/reference/isolation.json
 
-The data are made again, number for number, by `learn/tests/isolation_golden.rs`: Knuth's MMIX generator, a draw is the
+The data are made again, number for number, by `crates/learn/tests/isolation_golden.rs`: Knuth's MMIX generator, a draw is the
 upper 32 bits over 2**32.
 """
 import json

@@ -3,7 +3,7 @@
     pip install pandas==3.1.2 scipy==1.17.1
     python tests/reference/make_profile_reference.py > tests/reference/profile.json
 
-The columns are made again, number for number, by `learn/tests/profile_golden.rs`.
+The columns are made again, number for number, by `crates/learn/tests/profile_golden.rs`.
 """
 
 import json

@@ -4,7 +4,7 @@ must reach at equal parameters.
     pip install lightgbm==4.7.0 numpy scikit-learn==1.9.1
     python tests/reference/make_ranking_reference.py > tests/reference/ranking.json
 
-The data are made again, number for number, by `learn/tests/ranking_golden.rs`: Knuth's MMIX generator, a draw is the
+The data are made again, number for number, by `crates/learn/tests/ranking_golden.rs`: Knuth's MMIX generator, a draw is the
 upper 32 bits over 2**32.
 """
 import json

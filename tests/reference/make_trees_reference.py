@@ -3,7 +3,7 @@
     pip install lightgbm==4.7.0 numpy scikit-learn==1.9.1
     python tests/reference/make_trees_reference.py > tests/reference/trees.json
 
-The data are made again, number for number, by `learn/tests/trees_golden.rs`: Knuth's MMIX generator, a draw is the
+The data are made again, number for number, by `crates/learn/tests/trees_golden.rs`: Knuth's MMIX generator, a draw is the
 upper 32 bits over 2**32.
 """
 import json

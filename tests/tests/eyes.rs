@@ -109,7 +109,7 @@ fn shown(text: &str) -> BTreeSet<String> {
 
 /// Names of all metrics in the documentation, below a heading.
 fn documented(heading: &str) -> BTreeSet<String> {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docs/metrics.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docs/reference/metrics.md");
     let text = std::fs::read_to_string(file).unwrap();
     let section = text.split("\n### ").find(|section| section.starts_with(heading)).unwrap();
     let section = section.split("\n## ").next().unwrap();

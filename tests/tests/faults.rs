@@ -1,5 +1,5 @@
 //! The fault matrix in its short form: real processes, each row with the undisturbed run's model and the
-//! evidence that the fault hit what it should. Figures and long forms: docs/reliability.md.
+//! evidence that the fault hit what it should. Figures and long forms: docs/operations/reliability.md.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 

@@ -204,7 +204,7 @@ fn coordinator(shared: &Path) -> Host {
     std::fs::write(shared.join("endless.yaml"), format!("{JOB}{ENDLESS}\n")).unwrap();
     hub.must("chmod +x sheaf; mkdir data store");
     write_parts(&shared.join("data"), 5, 2000);
-    for line in sheaf_tests::pages::commands(&filled("../docs/cloud.md", &[]), "## Certificates") {
+    for line in sheaf_tests::pages::commands(&filled("../docs/operations/cloud.md", &[]), "## Certificates") {
         hub.must(&format!("./{line}"));
     }
     hub.pod("coordinator", "192.0.2.1", "--pki pki --worker-timeout 60s");

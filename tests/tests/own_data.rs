@@ -28,7 +28,7 @@ fn the_page_on_own_data_ends_in_predictions() {
     pages::install(PROGRAM, folder);
     std::fs::write(folder.join("sales.csv"), sales(600, true)).unwrap();
     std::fs::write(folder.join("new.csv"), sales(40, false)).unwrap();
-    let lines = pages::commands(include_str!("../../docs/own-data.md"), "# Your own data");
+    let lines = pages::commands(include_str!("../../docs/guides/own-data.md"), "# Your own data");
     assert!(lines.len() > 5, "{lines:#?}");
     let mut last = String::new();
     for line in &lines {

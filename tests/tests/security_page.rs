@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use sheaf_tests::pages::{self, shell};
 use sheaf_tests::write_parts;
 
-const PAGE: &str = include_str!("../../docs/security.md");
+const PAGE: &str = include_str!("../../docs/operations/security.md");
 /// Also one whose rows are joined and grouped first: workers exchange them and keep them in the store.
 const JOB: &str = "version: 1
 name: paged

@@ -180,7 +180,7 @@ fn a_job_whose_order_is_gone_hides_no_other() {
     cluster.finish();
 }
 
-/// docs/security.md promises thirteen days, and a certificate is up to one day old.
+/// docs/operations/security.md promises thirteen days, and a certificate is up to one day old.
 #[test]
 fn certificates_outlive_a_coordinator_that_is_away() {
     assert_eq!(Enrolling::at("pki").life, Duration::from_secs(14 * 86_400));

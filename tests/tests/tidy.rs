@@ -25,6 +25,12 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
+/// Returns the directory of a crate: the services are at the root, and the supporting libraries are under `crates/`.
+fn crate_directory(name: &str) -> PathBuf {
+    let library = root().join("crates").join(name);
+    if library.exists() { library } else { root().join(name) }
+}
+
 fn rust_files(folder: &Path, out: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
         let path = entry.path();
@@ -41,7 +47,7 @@ fn rust_files(folder: &Path, out: &mut Vec<PathBuf>) {
 fn all_files() -> Vec<PathBuf> {
     let mut files = Vec::new();
     for (room, _) in ROOMS {
-        rust_files(&root().join(room), &mut files);
+        rust_files(&crate_directory(room), &mut files);
     }
     files
 }
@@ -71,7 +77,7 @@ fn no_file_is_a_room_of_its_own() {
 #[test]
 fn arrows_point_one_way() {
     for (room, rank) in ROOMS {
-        let manifest = std::fs::read_to_string(root().join(room).join("Cargo.toml")).unwrap();
+        let manifest = std::fs::read_to_string(crate_directory(room).join("Cargo.toml")).unwrap();
         for (other, other_rank) in ROOMS.iter().filter(|(other, _)| other != room) {
             let uses = manifest
                 .lines()
@@ -84,7 +90,7 @@ fn arrows_point_one_way() {
 #[test]
 fn the_scorer_links_no_server() {
     for room in ["score", "records", "dataflow"] {
-        let manifest = std::fs::read_to_string(root().join(room).join("Cargo.toml")).unwrap();
+        let manifest = std::fs::read_to_string(crate_directory(room).join("Cargo.toml")).unwrap();
         for server in ["sheaf-query", "sheaf-proto", "ballista", "tonic"] {
             assert!(!manifest.contains(server), "{room} must not use {server}");
         }
@@ -103,13 +109,16 @@ fn listed(folder: &str, line: &str) -> Vec<String> {
 #[test]
 fn a_new_kind_is_a_file_and_a_line() {
     let text = |file: &str| std::fs::read_to_string(root().join(file)).unwrap();
-    let learners = listed("learn/src/algorithms", "ENTRY: Entry");
-    assert!(learners.len() > 7 && learners.iter().all(|name| text("learn/src/registry.rs").contains(&format!("{name}::ENTRY"))));
-    let steps = listed("job/src/features/steps", "STEP: Step");
-    let list = text("job/src/features/steps/mod.rs");
+    let learners = listed("crates/learn/src/algorithms", "ENTRY: Entry");
+    assert!(
+        learners.len() > 7
+            && learners.iter().all(|name| text("crates/learn/src/registry.rs").contains(&format!("{name}::ENTRY")))
+    );
+    let steps = listed("crates/job/src/features/steps", "STEP: Step");
+    let list = text("crates/job/src/features/steps/mod.rs");
     assert!(steps.len() > 19 && steps.iter().all(|name| list.contains(&format!("{name}::STEP"))));
-    let checks = listed("job/src/checks", "KIND: Kind");
-    let list = text("job/src/checks/mod.rs");
+    let checks = listed("crates/job/src/checks", "KIND: Kind");
+    let list = text("crates/job/src/checks/mod.rs");
     assert!(checks.len() > 8 && checks.iter().all(|name| list.contains(&format!("{name}::KIND"))));
     // Words that say something else elsewhere.
     let words = ["sql", "drop", "keep", "normalize", "standardize", "power", "pca", "select"];
@@ -117,7 +126,7 @@ fn a_new_kind_is_a_file_and_a_line() {
         let code = std::fs::read_to_string(file).unwrap();
         let code = code.split("#[cfg(test)]").next().unwrap();
         for step in steps.iter().filter(|step| !words.contains(&step.as_str())) {
-            let own = name(file) == format!("job/src/features/steps/{step}.rs");
+            let own = name(file) == format!("crates/job/src/features/steps/{step}.rs");
             assert!(own || !code.contains(&format!("\"{step}\"")), "{} names the step {step}", name(file));
         }
     }
@@ -139,17 +148,17 @@ fn learners_checks_and_metrics_are_named_where_they_live() {
         strays.extend(others.filter(|(_, code)| code.contains(&quoted)).map(|(file, _)| format!("{file} names {word}")));
     };
     for learner in sheaf_learn::registry::learners() {
-        only_in(learner.name, &[&format!("learn/src/algorithms/{}.rs", learner.name)]);
+        only_in(learner.name, &[&format!("crates/learn/src/algorithms/{}.rs", learner.name)]);
     }
     // Words that say something else elsewhere.
     let words = ["length", "null_fraction", "range", "regex", "sql"];
     for check in sheaf_job::reference::KINDS.iter().filter(|check| !words.contains(&check.name)) {
-        only_in(check.name, &[&format!("job/src/checks/{}.rs", check.name)]);
+        only_in(check.name, &[&format!("crates/job/src/checks/{}.rs", check.name)]);
     }
     // Also objectives, figures of drift, aims of a threshold, and what comparisons and reports single out.
     let words = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc"];
     for metric in sheaf_learn::metrics::all().filter(|metric| !words.contains(&metric.name)) {
-        only_in(metric.name, &["learn/src/metrics/"]);
+        only_in(metric.name, &["crates/learn/src/metrics/"]);
     }
     assert!(strays.is_empty(), "{strays:#?}");
 }
@@ -166,13 +175,13 @@ fn no_file_lists_the_kinds_of_model() {
 #[test]
 fn pure_rooms_stay_pure() {
     for room in ["learn", "cluster"] {
-        let manifest = std::fs::read_to_string(root().join(room).join("Cargo.toml")).unwrap();
+        let manifest = std::fs::read_to_string(crate_directory(room).join("Cargo.toml")).unwrap();
         let dependencies = manifest.split("[dev-dependencies]").next().unwrap();
         for banned in ["tokio", "tonic", "arrow", "rand", "chrono", "object_store"] {
             assert!(!dependencies.lines().any(|l| l.starts_with(banned)), "{room} must not depend on {banned}");
         }
         let mut files = Vec::new();
-        rust_files(&root().join(room).join("src"), &mut files);
+        rust_files(&crate_directory(room).join("src"), &mut files);
         for file in files {
             let text = std::fs::read_to_string(&file).unwrap();
             let code = text.split("#[cfg(test)]").next().unwrap();
@@ -186,16 +195,16 @@ fn pure_rooms_stay_pure() {
 #[test]
 fn kernels_call_no_library_functions() {
     let mut files = Vec::new();
-    rust_files(&root().join("learn/src/kernels"), &mut files);
-    rust_files(&root().join("learn/src/math"), &mut files);
-    files.push(root().join("learn/src/math.rs"));
+    rust_files(&root().join("crates/learn/src/kernels"), &mut files);
+    rust_files(&root().join("crates/learn/src/math"), &mut files);
+    files.push(root().join("crates/learn/src/math.rs"));
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
         let code = text.split("#[cfg(test)]").next().unwrap();
         let of_libm = "exp exp2 exp_m1 ln ln_1p log log2 log10 powf powi cbrt hypot sin cos tan sin_cos asin acos atan atan2 \
                        sinh cosh tanh asinh acosh atanh mul_add";
         // Products of matrices are chains of fused products, with registers of their own.
-        let fuses = name(&file) == "learn/src/kernels/level/single.rs";
+        let fuses = name(&file) == "crates/learn/src/kernels/level/single.rs";
         let of_libm = if fuses { of_libm.trim_end_matches("mul_add") } else { of_libm };
         for banned in of_libm.split_whitespace().flat_map(|name| [format!(".{name}("), format!("f64::{name}")]) {
             assert!(!code.contains(&banned), "{} calls {banned}, whose bits vary by machine", name(&file));
@@ -218,13 +227,13 @@ fn no_unfinished_work() {
 #[test]
 fn every_integration_test_file_is_in_the_one_test_binary_of_its_crate() {
     for (room, _) in ROOMS {
-        let manifest = std::fs::read_to_string(root().join(room).join("Cargo.toml")).unwrap();
+        let manifest = std::fs::read_to_string(crate_directory(room).join("Cargo.toml")).unwrap();
         assert!(manifest.contains("\nautotests = false\n"), "{room}/Cargo.toml must set `autotests = false`");
         assert!(
             manifest.matches("[[test]]").count() <= 1,
             "{room} has several integration-test binaries; make them modules of one"
         );
-        let folder = root().join(room).join("tests");
+        let folder = crate_directory(room).join("tests");
         if !folder.exists() {
             continue;
         }

@@ -1,4 +1,4 @@
-# One coordinator and its workers. An overlay adds the image and the places (../example); docs/cloud.md makes the secrets.
+# One coordinator and its workers. An overlay adds the image and the places (../example); docs/operations/cloud.md makes the secrets.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [access.yaml, coordinator.yaml, worker.yaml]

@@ -1,4 +1,4 @@
-# A group of spot machines that join a coordinator as workers (docs/cloud.md).
+# A group of spot machines that join a coordinator as workers (docs/operations/cloud.md).
 terraform {
   required_version = ">= 1.5"
   required_providers {

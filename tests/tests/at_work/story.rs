@@ -11,7 +11,7 @@ use sheaf_tests::process::finish;
 
 use super::{Hook, PROGRAM, wait_for};
 
-const PAGE: &str = include_str!("../../../docs/production.md");
+const PAGE: &str = include_str!("../../../docs/guides/production.md");
 
 fn blocks<'a>(page: &'a str, kind: &'a str) -> impl Iterator<Item = &'a str> {
     page.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(kind))
