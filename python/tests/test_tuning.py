@@ -136,7 +136,7 @@ class Searches(Case):
         assert_allclose(areas, 0.5, atol=0.07)
 
     def test_the_sections_in_the_manual_run(self):
-        docs = pathlib.Path(__file__).resolve().parents[2] / "docs"
+        docs = pathlib.Path(__file__).resolve().parents[2] / "docs/guides"
         pages = [(docs / page).read_text() for page in ("tuning.md", "evaluation.md")]
         ROWS[[*X, "bad", "sex", "region"]].assign(shop=ROWS["branch"].astype(str)).to_parquet("rows.parquet")
         head = "version: 1\nname: manual\ntables: {rows: rows.parquet}\ncolumns: {target: bad, ignore: [sex, region]}\n"
