@@ -16,6 +16,7 @@ use sheaf_dataflow::checks;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pipeline::{ColumnUse, Fitting};
 use sheaf_dataflow::plan::{Needs, Planned, plan};
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::Stores;
 use sheaf_job::{Evaluate, Job, JobError, Limit, Split, Train};
 use sheaf_learn::model::Task;
@@ -401,7 +402,7 @@ pub fn task_of(train: &Train) -> Task {
 async fn predict(context: &Context, order: &Predict, now_ns: i64) -> Result<Checked, Fault> {
     let artifact = load_artifact(context, order).await?;
     let planned = plan(&order.job, &context.stores, now_ns).await?;
-    let session = context.stores.session(now_ns);
+    let session = create_session(&context.stores, now_ns);
     let watcher = Watcher::of_order(&context.registry, order, &artifact).await?;
     let rows = sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema);
     let columns = rows.compile(planned.schema.clone(), &session).map_err(Fault::from)?.schema();

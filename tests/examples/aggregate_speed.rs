@@ -9,6 +9,7 @@ use std::time::Instant;
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch};
 use datafusion::datasource::MemTable;
 use datafusion::prelude::SessionContext;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::{StoreOptions, Stores};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -20,7 +21,7 @@ const WINDOW_ROWS: usize = 1_000_000;
 
 fn main() -> Result<()> {
     let rows = std::env::args().nth(1).map_or(Ok(10_000_000), |n| n.parse())?;
-    let exact = Stores::new(StoreOptions::default())?.session(0);
+    let exact = create_session(&Stores::new(StoreOptions::default())?, 0);
     let own = SessionContext::new_with_config(exact.copied_config());
     let batches = table(rows)?;
     for context in [&exact, &own] {

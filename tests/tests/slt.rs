@@ -22,7 +22,7 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use cluster::{Asking, Distributed};
 use data::{Layout, write_tables};
 use files::Reading;
-use sheaf_dataflow::sql::Local;
+use sheaf_dataflow::local::Local;
 use sheaf_dataflow::stores::{StoreOptions, Stores};
 use sheaf_job::Param;
 use sheaf_tests::{Cluster, Setup};

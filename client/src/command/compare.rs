@@ -13,6 +13,7 @@ use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::score::{match_imported_names, pipeline_features, set_input};
 use sheaf_dataflow::scratch::Scratch;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
 use sheaf_dataflow::view::{Beside, View};
@@ -236,7 +237,7 @@ async fn score(
     inputs.sort();
     inputs.dedup();
     let reader = Reader::open(Arc::new(rows.dataset.clone()), stores.clone(), Some(inputs)).await?;
-    let compiled = view.compile(reader.schema(), &stores.session(rows.now_ns)).map_err(Fault::from)?;
+    let compiled = view.compile(reader.schema(), &create_session(stores, rows.now_ns)).map_err(Fault::from)?;
     let model = &side.artifact.model;
     let (opened, outputs) = (model.open(&pipeline.schema), model.outputs(&pipeline.schema));
     let mut out = Scored { outputs, names: vec![Vec::new(); names.len()], cut: model.cut(), is_plain, ..Scored::default() };

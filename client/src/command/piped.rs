@@ -11,6 +11,7 @@ use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::score::{Passing, Scorer, WholeTable};
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::Stores;
 use sheaf_job::{CsvOptions, Job};
 use sheaf_learn::drift::Tally;
@@ -63,7 +64,7 @@ pub fn score(
     }
     let mut batches = StreamReader::try_new(BufReader::with_capacity(1 << 20, input.lock()), None).map_err(|e| not_arrow(&e))?;
     let (now_ns, schema) = (setup::now_ns(), batches.schema());
-    let session = stores.session(now_ns);
+    let session = create_session(stores, now_ns);
     let passing = match job {
         None => Passing::prepared(scorer, &schema, spelling, &session),
         Some(job) => wait.block_on(Passing::of_table(scorer, job, &schema, &session, now_ns)),

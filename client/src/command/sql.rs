@@ -4,8 +4,9 @@ use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use sheaf_dataflow::functions::known::{Known, known};
+use sheaf_dataflow::functions::known::Known;
 use sheaf_dataflow::query::wire::Decoder;
+use sheaf_dataflow::session::known;
 use sheaf_job::file::given_param;
 use sheaf_job::{Param, Table};
 use sheaf_proto::v1::{self, run_query_response::Part};

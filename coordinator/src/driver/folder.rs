@@ -10,6 +10,7 @@ use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::microseconds;
 use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::rows::Rows;
+use sheaf_dataflow::session::create_session;
 use sheaf_job::{Format, Mode};
 use sheaf_learn::drift::Tally;
 use sheaf_records::fault::Fault;
@@ -134,7 +135,7 @@ fn tally(ended: &Ended) -> Result<Option<Tally>, Fault> {
 async fn as_written(driver: &mut Driver, dataset: &Dataset, rows: Rows) -> Result<(Rows, SchemaRef), Fault> {
     let stores = &driver.context.stores;
     let read = Reader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
-    let written = rows.compile(SchemaRef::clone(&read), &stores.session(dataset.now_ns.unwrap_or_default()))?.schema();
+    let written = rows.compile(SchemaRef::clone(&read), &create_session(stores, dataset.now_ns.unwrap_or_default()))?.schema();
     let (columns, chunks) = (microseconds::deciding(&read, &written), chunks(dataset.boundaries(), dataset.shards()));
     if columns.is_empty() {
         return Ok((rows, written));

@@ -3,8 +3,7 @@
 
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::Planned;
-use sheaf_dataflow::split::group_folds;
-use sheaf_dataflow::{strata, times};
+use sheaf_dataflow::{group_folds, strata, times};
 use sheaf_job::features::Type;
 use sheaf_job::{GroupFolds, Job, Split, Strata, TimeSplit, written_time};
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};

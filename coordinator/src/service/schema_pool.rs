@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sheaf_dataflow::inspect::schema_tasks::{SchemaWorkers, TASK_PROTOCOL};
+use sheaf_dataflow::schema_tasks::TASK_PROTOCOL;
+use sheaf_dataflow::stores::schema_workers::SchemaWorkers;
 use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
 use sheaf_runtime::metrics::{By, Count, Exposition, Level};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -193,7 +194,7 @@ impl SchemaPool {
     }
 }
 
-#[async_trait::async_trait]
+#[tonic::async_trait]
 impl SchemaWorkers for SchemaPool {
     async fn count_slots(&self) -> usize {
         loop {

@@ -3,6 +3,7 @@
 use sheaf_dataflow::features::Type;
 use sheaf_dataflow::measures::Own;
 use sheaf_dataflow::plan::Planned;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::view::View;
 use sheaf_job::features::frame::meant;
 use sheaf_job::{Job, JobError};
@@ -38,7 +39,8 @@ pub async fn check(sources: &Sources<'_>, job: &Job, task: Task, planned: &Plann
     errors.extend(sliced(job).filter_map(|(place, column)| unsliceable(place, column, planned)));
     for name in evaluate.baselines() {
         let Some((model, artifact)) = baseline::find(sources.registry, sources.documents, job, name).await? else { continue };
-        let compiled = View::scoring(&artifact.pipeline).compile(planned.schema.clone(), &sources.stores.session(planned.now_ns));
+        let compiled =
+            View::scoring(&artifact.pipeline).compile(planned.schema.clone(), &create_session(sources.stores, planned.now_ns));
         let other_task = (artifact.model.task() != task).then(|| format!("its task is {}", artifact.model.task().name()));
         if let Some(why) = other_task.or_else(|| compiled.err().map(|error| Fault::from(error).message)) {
             let (place, instead) = match evaluate.contest.as_ref().is_some_and(|contest| contest.alias == *name) {

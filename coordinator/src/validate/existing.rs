@@ -3,6 +3,7 @@
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pipeline::ColumnUse;
 use sheaf_dataflow::plan::{Planned, plan};
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::types::ColumnSpec;
 use sheaf_job::{Job, JobError};
 use sheaf_learn::model::Task;
@@ -141,7 +142,7 @@ fn fits(sources: &Sources<'_>, existing: &Existing, artifact: &Artifact, planned
     if !existing.evaluates() && existing.job.write.features.is_none() {
         return Ok(());
     }
-    let session = sources.stores.session(now_ns);
+    let session = create_session(sources.stores, now_ns);
     let view = evaluated(&existing.job, artifact, existing.evaluates());
     let compiled = view.compile(planned.schema.clone(), &session);
     compiled.map(drop).map_err(|error| JobError::at("model", Fault::from(error).message))
@@ -152,7 +153,7 @@ async fn scored(sources: &Sources<'_>, existing: &Existing, artifact: Artifact, 
     let Some(section) = &existing.job.predict else { return Ok(None) };
     let planned = sections::plan_rows(sources.stores, &existing.job, section, now_ns).await?;
     let order = of_section(&existing.job, section, existing.model.clone())?;
-    let session = sources.stores.session(now_ns);
+    let session = create_session(sources.stores, now_ns);
     let watcher = Watcher::of_order(sources.registry, &order, &artifact).await?;
     match sheaf_score::rows(artifact, &order, watcher.as_ref(), &planned.schema)
         .compile(planned.schema.clone(), &session)

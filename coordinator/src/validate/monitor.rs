@@ -5,6 +5,7 @@ use sheaf_dataflow::pipeline::ColumnUse;
 use sheaf_dataflow::plan::{Planned, plan};
 use sheaf_dataflow::rows::Rows;
 use sheaf_dataflow::score::Scorer;
+use sheaf_dataflow::session::create_session;
 use sheaf_job::{Bound, Job, JobError};
 use sheaf_learn::metrics::Metric;
 use sheaf_learn::model::Task;
@@ -80,7 +81,7 @@ pub(super) async fn check_look(
     artifact: &Artifact,
     planned: &Planned,
 ) -> Result<(), Fault> {
-    let (task, session) = (artifact.model.task(), sources.stores.session(planned.now_ns));
+    let (task, session) = (artifact.model.task(), create_session(sources.stores, planned.now_ns));
     check(&existing.job, task, planned)?;
     let (_, rows) = watched(sources.registry, existing, artifact, planned).await?;
     rows.compile(planned.schema.clone(), &session)?;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use sheaf_dataflow::session::create_session;
 use sheaf_job::{Details, Job, JobError, PredictSection};
 use sheaf_learn::model::Task;
 use sheaf_records::artifact::Artifact;
@@ -64,7 +65,7 @@ async fn columns_of_existing_model(
 ) -> Result<SchemaRef, Fault> {
     let artifact = Artifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
     let order = of_section(&existing.job, section, existing.model.clone())?;
-    let session = sources.stores.session(now_ns);
+    let session = create_session(sources.stores, now_ns);
     Ok(sheaf_score::rows(artifact, &order, None, rows).compile(Arc::clone(rows), &session)?.schema())
 }
 

@@ -4,6 +4,7 @@
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pipeline::Fitting;
 use sheaf_dataflow::plan::{Planned, plan};
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::view::View;
 use sheaf_job::{Job, JobError, Train};
 use sheaf_learn::algorithm::LearnError;
@@ -121,7 +122,7 @@ fn of_columns(job: &Job, record: &Record, artifact: &Artifact, reference: &str) 
 
 /// Whether the prepared rows have what the model's features, the target and the weights are read from.
 fn fits(sources: &Sources<'_>, job: &Job, artifact: &Artifact, planned: &Planned, now_ns: i64) -> Result<(), JobError> {
-    let session = sources.stores.session(now_ns);
+    let session = create_session(sources.stores, now_ns);
     let compiled = View::features(job, &artifact.pipeline).compile(planned.schema.clone(), &session);
     compiled.map(drop).map_err(|error| JobError::at(PLACE, Fault::from(error).message))
 }

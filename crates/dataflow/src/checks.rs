@@ -14,10 +14,10 @@ use sheaf_learn::statistics::counts::CountsOutput;
 use sheaf_learn::statistics::duplicates::DuplicatesOutput;
 use sheaf_learn::statistics::examples::ExamplesOutput;
 
-use crate::features::{FitError, Type, expression, roles};
+use crate::features::{FitError, Type, expression};
 use crate::pipeline::FitRequest;
-use crate::times;
 use crate::view::{Output, RowIds, Source, View};
+use crate::{roles, times};
 
 /// Rows that break a check which are shown.
 const SHOWN: usize = 10;

@@ -3,6 +3,7 @@
 
 mod closer;
 
+use crate::session::create_session;
 pub use closer::{Histogram, Weighted};
 
 use std::collections::BTreeMap;
@@ -164,7 +165,7 @@ impl Rows<'_> {
         loop {
             let message = Arc::new(program.message(&state).map_err(failed)?);
             let read = self.local.prepared(self.job, self.now_ns, None).await?;
-            let compiled = Arc::new(view.compile(Arc::clone(&read.schema), &self.stores.session(self.now_ns))?);
+            let compiled = Arc::new(view.compile(Arc::clone(&read.schema), &create_session(self.stores, self.now_ns))?);
             let (schema, threads) = (Arc::clone(&read.schema), std::thread::available_parallelism().map_or(1, usize::from));
             let parts = shards(read.rows, schema).map(|shard| {
                 let (program, message, view) = (Arc::clone(&program), Arc::clone(&message), Arc::clone(&compiled));

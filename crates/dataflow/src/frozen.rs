@@ -4,7 +4,8 @@
 use arrow::datatypes::Schema as ArrowSchema;
 use sheaf_job::{Job, JobError};
 
-use crate::pipeline::{Fitting, Pipeline};
+use crate::fitted_pipeline::Pipeline;
+use crate::pipeline::Fitting;
 use crate::target::TargetKind;
 
 impl Fitting {

@@ -1,8 +1,6 @@
 //! A look at a table as jobs would read it: its columns, files and sizes, and its first rows. Nothing is planned and
 //! no cluster is asked; delimited text is read once as a whole, since its types depend on all of it.
 
-pub mod schema_tasks;
-
 use datafusion::common::Column;
 use datafusion::execution::SessionStateBuilder;
 use datafusion::logical_expr::Expr;
@@ -11,11 +9,13 @@ use futures::TryStreamExt;
 use serde::Serialize;
 use sheaf_job::{Format, Table};
 
-use crate::dataset::Source;
 use crate::error::DataError;
+use crate::open_table;
 use crate::query::{QueryRows, Rows, failure};
+use crate::session::create_session;
+use crate::source::Source;
 use crate::stores::Stores;
-use crate::table::{self, OpenTable};
+use crate::table::OpenTable;
 use crate::{scan, types};
 
 /// What a table is.
@@ -63,7 +63,7 @@ pub struct Head {
 
 /// Finds and opens the files of a table, and says what it is.
 pub async fn inspect(stores: &Stores, table: &Table) -> Result<TableInfo, DataError> {
-    let open = table::open(stores, table).await?;
+    let open = open_table::open(stores, table).await?;
     let row_groups = matches!(open.source, Source::Parquet).then_some(open.units.len());
     Ok(TableInfo {
         format: open.format,
@@ -78,7 +78,7 @@ pub async fn inspect(stores: &Stores, table: &Table) -> Result<TableInfo, DataEr
 
 /// The first rows of a table.
 pub async fn head(stores: &Stores, table: &Table, rows: usize) -> Result<Head, DataError> {
-    let open = table::open(stores, table).await?;
+    let open = open_table::open(stores, table).await?;
     let provider = scan::provider(stores, &table.name, &open)?;
     let (readable, unreadable): (Vec<_>, Vec<_>) = columns(&open).into_iter().partition(|column| column.readable);
     let names = readable.iter().map(|column| Expr::from(Column::from_name(&column.name)));
@@ -96,7 +96,7 @@ pub async fn head(stores: &Stores, table: &Table, rows: usize) -> Result<Head, D
 
 /// One part, so that rows come in order; no more rows at once than a few.
 fn session(stores: &Stores) -> SessionContext {
-    let state = stores.session(0).state();
+    let state = create_session(stores, 0).state();
     let config = state.config().clone().with_target_partitions(1).with_batch_size(1024);
     SessionContext::new_with_state(SessionStateBuilder::new_from_existing(state).with_config(config).build())
 }

@@ -12,11 +12,14 @@ use sheaf_job::features::frame::meant;
 use sheaf_learn::hash::FileRows;
 use tokio::sync::{OnceCell, mpsc};
 
-use crate::dataset::{Dataset, Source, Unit};
+use crate::batches::BATCH_ROWS;
+use crate::dataset::Dataset;
 use crate::error::DataError;
+use crate::pages::StageDataset;
 use crate::parquet_file::{ParquetFile, RowGroup};
-use crate::reader::pages::StageDataset;
-use crate::rowwise::{self, BATCH_ROWS, Rowwise};
+use crate::rowwise::Rowwise;
+use crate::session::create_session;
+use crate::source::{Source, Unit};
 use crate::sql::{self, TableShape};
 use crate::stores::{Stores, is_remote};
 use crate::{rowid, table, types};
@@ -117,7 +120,7 @@ impl Program {
         let ids = self.row_ids(&evaluated.batch, &evaluated.kept, file, first_row)?;
         let columns = self.output.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
         let rows = evaluated.batch.num_rows();
-        let batch = rowwise::batch(&self.schema, columns, rows).map_err(|e| DataError::internal("prepared rows", e))?;
+        let batch = crate::batches::batch(&self.schema, columns, rows).map_err(|e| DataError::internal("prepared rows", e))?;
         Ok(Piece { batch, ids })
     }
 
@@ -195,7 +198,7 @@ fn materialised(dataset: &Dataset, names: &[String], ids: bool) -> Result<Rowwis
 
 async fn compile_query(dataset: &Dataset, stores: &Stores, names: &[String]) -> Result<Rowwise, DataError> {
     let now_ns = dataset.now_ns.unwrap_or_default();
-    let session = stores.session(now_ns);
+    let session = create_session(stores, now_ns);
     let shape =
         TableShape { name: dataset.table.clone(), schema: table::planning_schema(&dataset.table_columns), provider: None };
     let (path, text) = match &dataset.sql {

@@ -15,17 +15,19 @@ use sheaf_learn::program;
 use sheaf_learn::shard::{EncodedShard, Feature, FeatureKind};
 
 use crate::error::DataError;
+use crate::features::FitError;
 use crate::features::kinds::type_name;
-use crate::features::{FitError, roles};
+use crate::fitted_pipeline::Pipeline;
 use crate::matrix::{CompiledMatrix, Matrix, SEGMENT};
-use crate::pipeline::{FitRequest, Fitting, Pipeline};
-use crate::plan;
+use crate::pipeline::{FitRequest, Fitting};
 use crate::prepared::PreparedShard;
 use crate::query::QueryRows;
 use crate::query::local::Local;
 use crate::rowid::{self, RowValues};
+use crate::session::create_session;
 use crate::split::SplitRule;
 use crate::stores::Stores;
+use crate::{plan, roles};
 
 /// Rows of a shard of a job that does not say.
 const SHARD_ROWS: u32 = 65_536;
@@ -137,7 +139,7 @@ impl FeatureLook {
         warnings.extend(fitting.warnings().iter().cloned());
         let matrix = matrix(job, fitting.pipeline(), &batch.schema());
         let columns = matrix_columns(job, &matrix, &batch.schema())?;
-        let matrix = matrix.compile(batch.schema(), &stores.session(now_ns))?;
+        let matrix = matrix.compile(batch.schema(), &create_session(stores, now_ns))?;
         let fitted = FittedOver { rows: batch.num_rows() as u64, training_rows, more };
         Ok(Self { columns, fitted, warnings, matrix, shards })
     }
@@ -196,7 +198,7 @@ fn measure(
     schema: &SchemaRef,
     shards: &[PreparedShard],
 ) -> Result<(Value, u64), FitError> {
-    let view = request.view.compile(Arc::clone(schema), &stores.session(now_ns))?;
+    let view = request.view.compile(Arc::clone(schema), &create_session(stores, now_ns))?;
     let encoded = shards.iter().map(|shard| view.encode(shard)).collect::<Result<Vec<_>, _>>()?;
     let failed = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("{}: {e}", request.label));
     let value = program::run(request.program.build().map_err(failed)?.as_ref(), &encoded).map_err(failed)?;

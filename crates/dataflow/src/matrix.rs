@@ -16,7 +16,7 @@ use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Segment};
 
 use crate::features::FitError;
 use crate::features::kinds::cast_to;
-use crate::pipeline::Pipeline;
+use crate::fitted_pipeline::Pipeline;
 use crate::prepared::PreparedShard;
 use crate::score::{position, unambiguous};
 use crate::split::SplitRule;
@@ -178,6 +178,7 @@ fn sparse(kind: &FeatureKind, offsets: &[u32], entries: &[impl Entry]) -> Result
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use crate::session::create_session;
     use arrow::array::{Array, AsArray};
     use arrow::datatypes::{Float64Type, Int64Type};
     use sheaf_learn::shard::Schema as Encoded;
@@ -210,7 +211,7 @@ mod tests {
         let numbers: ArrayRef = Arc::new((0..100).map(|i| (i % 10 != 0).then_some(f64::from(i))).collect::<Float64Array>());
         let batch = RecordBatch::try_new(Arc::clone(&schema), vec![ids, numbers]).unwrap();
         let row_ids = (0..100u128).map(|i| i << 120 | i << 60).collect();
-        let session = Stores::new(StoreOptions::default()).unwrap().session(0);
+        let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
         let compiled = matrix().compile(schema, &session).unwrap();
         let made = compiled.make(&PreparedShard { index: 0, batch, row_ids }).unwrap();
         let names: Vec<_> = made.schema().fields().iter().map(|f| f.name().clone()).collect();

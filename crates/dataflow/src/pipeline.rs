@@ -1,6 +1,9 @@
 //! Fitting as a state machine that its driver feeds with measurements, and what comes of it: a pipeline,
 //! which is data and goes into the model as it is.
 
+pub(crate) mod measure;
+mod uses;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use arrow::datatypes::Schema as ArrowSchema;
@@ -13,48 +16,14 @@ use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::{Feature, FeatureKind, Schema};
 
-use crate::features::measure::{self, Wave};
-use crate::features::{self, FitError, FittedStep, Op, Type, run};
+use self::measure::Wave;
+use crate::features::{FitError, Type, run};
+pub use crate::fitted_pipeline::Pipeline;
 use crate::split::SplitRule;
 use crate::target::{self, TargetKind, TargetSpec};
-use crate::uses;
 use crate::view::{Output, Source, View};
 
-pub use crate::uses::ColumnUse;
-
-/// A fitted pipeline: prepared rows in, features out.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Pipeline {
-    /// Steps with what was learnt for them, as far as a feature needs it.
-    pub steps: Vec<FittedStep>,
-    /// The features that come out; trailing affine steps are their shift and scale.
-    pub schema: Schema,
-    /// What is learnt, if anything.
-    pub target: Option<TargetSpec>,
-    /// Prepared columns that the features need: name and type.
-    pub inputs: Vec<(String, String)>,
-    /// Prepared column added to the linear predictor, in training and scoring.
-    pub offset: Option<String>,
-}
-
-impl Pipeline {
-    /// The same without what only rows need that train on it: what a model keeps.
-    #[must_use]
-    pub fn for_scoring(mut self) -> Self {
-        for op in self.steps.iter_mut().flat_map(|step| &mut step.ops) {
-            if let Op::Table(table) = op {
-                table.crossed = None;
-            }
-        }
-        self
-    }
-
-    /// [`Pipeline::inputs`] with parsed types. One that does not parse is left out and so refused when
-    /// the view is compiled.
-    pub(crate) fn typed_inputs(&self) -> Vec<(String, Type)> {
-        self.inputs.iter().filter_map(|(name, ty)| Some((name.clone(), Type::parse(ty)?))).collect()
-    }
-}
+pub use crate::pipeline::uses::ColumnUse;
 
 /// Something to measure over the prepared rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -106,7 +75,7 @@ impl Fitting {
     /// Validates roles and feature steps against the prepared columns, as a whole: every error found is
     /// given, each with its place in the job file.
     pub fn new(job: &Job, prepared: &ArrowSchema) -> Result<Fitting, Vec<JobError>> {
-        let plan = features::plan(job, prepared)?;
+        let plan = crate::roles::plan(job, prepared)?;
         let uses = uses::uses(job, prepared, &plan);
         let classifier = target::kind_of(job).or(plan.transform_target.map(|read_as| read_as != TargetType::Numbers));
         let mut out = Fitting {

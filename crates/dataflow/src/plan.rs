@@ -13,16 +13,19 @@ use arrow::datatypes::SchemaRef;
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 
-use crate::checks;
-use crate::dataset::{self, Dataset, FORMAT, Source, View};
+use crate::dataset::{self, Dataset, FORMAT};
 use crate::error::DataError;
+use crate::open_table::Question;
 use crate::reading::{self, BY_FIRST_RULES};
 use crate::rowwise::Rowwise;
+use crate::session::create_session;
+use crate::source::{Source, View};
 use crate::sql::scoring::{self, Adaptation, JobQuery};
 use crate::sql::{self, Query, QueryShape, TableShape, ViewText};
 use crate::stores::Stores;
-use crate::table::{self, OpenTable, Question};
+use crate::table::{self, OpenTable};
 use crate::types::{self, ColumnSpec};
+use crate::{checks, open_table};
 
 pub use general::General;
 pub use lone::Lone;
@@ -151,7 +154,7 @@ impl Read {
         let of_files: Vec<_> = of_files.map(|table| sheaf_job::Table { removed: removed.clone(), ..table.clone() }).collect();
         let of_files: Vec<_> = of_files.iter().collect();
         let question = Question { sql: &query.text, views: &query.views, params: &job.params, now_ns, whole: checked(job) };
-        let mut open = table::open_for(stores, &of_files, &question).await?;
+        let mut open = open_table::open_for(stores, &of_files, &question).await?;
         libsvm::add_absent_features(job, &mut open);
         Ok(Self { query, open })
     }
@@ -167,7 +170,7 @@ impl Read {
 
 /// `shuffled`: the query engine writes the rows, in the order of what they hold.
 async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> Result<Planned, DataError> {
-    let session = stores.session(now_ns);
+    let session = create_session(stores, now_ns);
     let mut input = Read::open(job, stores, now_ns).await?;
     let mut adaptation = input.adapt(job, &session, now_ns).await?;
     // Filters that scoring drops may have pruned partitions or Delta files whose rows are wanted after all.

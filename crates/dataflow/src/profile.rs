@@ -11,8 +11,10 @@ use sheaf_job::features::frame::Col;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::statistics::profile::Draw;
 
-use crate::features::{Type, plan, roles};
+use crate::features::Type;
 use crate::pipeline::FitRequest;
+use crate::roles;
+use crate::roles::plan;
 use crate::split::SplitRule;
 use crate::view::{Output, Source, Test, View};
 

@@ -3,50 +3,21 @@
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
-use serde::{Deserialize, Serialize};
 use sheaf_job::{Job, JobError};
 use sheaf_learn::hash::ValueHasher;
 use sheaf_learn::shard::Segment;
 
-use crate::dataset::Dataset;
 use crate::error::DataError;
 use crate::features::FitError;
 use crate::features::Type;
 use crate::features::kinds::type_name;
 use crate::features::render::each_text;
 use crate::rowid::RowValues;
-use crate::sink;
 
 /// Most rows of a query, as in LightGBM: gradients look at pairs of them.
 pub const MOST_ROWS: usize = 10_000;
 
 const PATH: &str = "columns.query";
-
-/// What says where rows stand.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Placing {
-    /// Columns that identify a row; empty: all of them.
-    pub key: Vec<String>,
-    /// Column whose rows of one value stand side by side.
-    #[serde(default)]
-    pub query: Option<String>,
-}
-
-impl Placing {
-    /// As the dataset has it.
-    pub fn of(dataset: &Dataset) -> Self {
-        Self { key: dataset.key.clone(), query: dataset.query.clone() }
-    }
-
-    /// The hash whose top bits are a row's bucket: of its query, or its place.
-    pub fn buckets(&self, batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
-        match &self.query {
-            Some(query) => ids_of(batch, query),
-            None => sink::places(batch, &self.key),
-        }
-    }
-}
 
 /// Checks the job's query column, if it has one: it is there, and is text or whole numbers.
 pub(crate) fn check_column(job: &Job, schema: &SchemaRef) -> Result<(), JobError> {

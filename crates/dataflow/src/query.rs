@@ -16,8 +16,9 @@ use async_trait::async_trait;
 use futures::{Stream, TryStreamExt};
 use tokio::sync::watch;
 
-pub use self::failure::{CHANGED, JOB_PATH, failure};
+pub use self::failure::{CHANGED, failure};
 use crate::error::DataError;
+pub use crate::sql::JOB_PATH;
 use sheaf_job::{Param, Table};
 
 /// A question.

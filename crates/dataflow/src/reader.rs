@@ -1,7 +1,6 @@
 //! The shard reader: canonical shards of a dataset, in order, on any worker. Each load unit is fetched and
 //! decoded once per call; the last shard of a range also takes the head of the unit after it.
 
-pub mod pages;
 mod prefetch;
 
 use std::collections::VecDeque;
@@ -15,14 +14,14 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{StreamExt, TryStreamExt};
 
-use crate::dataset::{Source, Unit};
+use crate::batches::BATCH_ROWS;
 use crate::error::DataError;
 use crate::load::{AHEAD, Batches, Loader, Piece, Program};
+use crate::pages::StageDataset;
 use crate::prepared::PreparedShard;
-use crate::rowwise::{self, BATCH_ROWS};
+use crate::source::{Source, Unit};
 use crate::stores::Stores;
 use crate::view::View;
-use pages::StageDataset;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 
 /// Bytes of pages that a decoder has open at a time, over all columns.
@@ -190,7 +189,7 @@ impl Cursor {
 
 fn join(schema: &SchemaRef, batches: &[RecordBatch], rows: usize) -> Result<RecordBatch, DataError> {
     let joined = match schema.fields().is_empty() {
-        true => rowwise::batch(schema, Vec::new(), rows),
+        true => crate::batches::batch(schema, Vec::new(), rows),
         false => concat_batches(schema, batches).map_err(Into::into),
     };
     joined.map_err(|e| DataError::internal("shard", e))

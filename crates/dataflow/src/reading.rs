@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use sheaf_job::reading::Rules;
 use sheaf_job::{CsvOptions, DateOrder, Format, Job, Table};
 
-use crate::dataset::{Dataset, Source};
+use crate::dataset::Dataset;
+use crate::source::Source;
 use crate::types::ColumnSpec;
 
 /// How a table was read.

@@ -10,6 +10,7 @@ mod passing;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use crate::fitted_pipeline::Pipeline;
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
@@ -27,7 +28,6 @@ use sheaf_learn::shard::{EncodedShard, Schema as ShardSchema};
 
 use crate::features::render::one_value;
 use crate::features::{FitError, Type};
-use crate::pipeline::Pipeline;
 use crate::prepared::PreparedShard;
 use crate::target::{TargetKind, TargetSpec};
 use crate::view::{CompiledView, View};

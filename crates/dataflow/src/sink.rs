@@ -10,27 +10,29 @@ mod sorted;
 use std::fs::File;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, UInt32Array};
+use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
-use arrow::datatypes::{DataType, Float32Type, Float64Type, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
-use sheaf_learn::hash::{self, ValueHasher};
+use sheaf_learn::hash::ValueHasher;
 use tokio::sync::mpsc;
 
 pub use self::encoder::{BucketEncoder, BucketLayout, EncodedFile};
 pub use self::sorted::SortedRows;
-use crate::dataset::{Dataset, Source, Unit};
+use crate::batches::canonical_values;
+use crate::dataset::Dataset;
 use crate::error::DataError;
 use crate::load::{FileOrigin, Loader, Program};
 use crate::pin::PinnedFile;
-use crate::queries::Placing;
+use crate::queries::ids_of;
 use crate::rowid::{self, RowValues};
-use crate::rowwise;
+use crate::source::{Source, Unit};
 use crate::stores::Stores;
 use crate::table;
 use crate::text::Typed;
@@ -309,26 +311,10 @@ fn size(batch: &RecordBatch) -> Result<u64, DataError> {
     batch.columns().iter().map(bytes).sum()
 }
 
-/// Floats as they are stored: −0.0 becomes 0.0, every NaN the one NaN.
-pub(crate) fn canonical_values(array: &ArrayRef) -> ArrayRef {
-    match array.data_type() {
-        DataType::List(item) => {
-            let (_, offsets, numbers, nulls) = array.as_list::<i32>().clone().into_parts();
-            Arc::new(ListArray::new(Arc::clone(item), offsets, canonical_values(&numbers), nulls))
-        }
-        DataType::Float64 => Arc::new(array.as_primitive::<Float64Type>().unary::<_, Float64Type>(hash::canonical_f64)),
-        DataType::Float32 => {
-            let canonical = |v: f32| if v.is_nan() { f32::from_bits(0x7fc0_0000) } else { v + 0.0 };
-            Arc::new(array.as_primitive::<Float32Type>().unary::<_, Float32Type>(canonical))
-        }
-        _ => Arc::clone(array),
-    }
-}
-
 /// A batch of these columns with all values as they are stored.
 pub fn canonical(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, DataError> {
     let columns = batch.columns().iter().map(canonical_values).collect();
-    rowwise::batch(schema, columns, batch.num_rows()).map_err(failed)
+    crate::batches::batch(schema, columns, batch.num_rows()).map_err(failed)
 }
 
 fn hashes(batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
@@ -394,6 +380,32 @@ impl Written {
         for (group, rows) in groups.iter().copied().enumerate() {
             self.dataset.units.push(Unit { file, group: group as u32, first_row, source_rows: rows, rows });
             first_row += rows;
+        }
+    }
+}
+
+/// What says where rows stand.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Placing {
+    /// Columns that identify a row; empty: all of them.
+    pub key: Vec<String>,
+    /// Column whose rows of one value stand side by side.
+    #[serde(default)]
+    pub query: Option<String>,
+}
+
+impl Placing {
+    /// As the dataset has it.
+    pub fn of(dataset: &Dataset) -> Self {
+        Self { key: dataset.key.clone(), query: dataset.query.clone() }
+    }
+
+    /// The hash whose top bits are a row's bucket: of its query, or its place.
+    pub fn buckets(&self, batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
+        match &self.query {
+            Some(query) => ids_of(batch, query),
+            None => places(batch, &self.key),
         }
     }
 }

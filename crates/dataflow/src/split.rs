@@ -2,8 +2,6 @@
 //! its query or group, where there are such), or by a column that says so. Inside a shard rows are then grouped by segment and
 //! fold, in canonical order in each.
 
-pub mod group_folds;
-
 use arrow::array::{Array, ArrayRef, AsArray, TimestampNanosecondArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, TimeUnit};
@@ -190,7 +188,7 @@ impl SplitRule {
         let fold = Folds::new(drawn.seed, "fold", drawn.count);
         let mut folds: Vec<u32> = ids.as_deref().unwrap_or(row_ids).iter().map(|id| fold.of(*id)).collect();
         if let Some(groups) = groups {
-            group_folds::apply_assignment(&drawn.groups, groups, &mut folds)?;
+            apply_assignment(&drawn.groups, groups, &mut folds)?;
         }
         Ok(Places { folds, of: drawn.count, ..places })
     }
@@ -208,7 +206,7 @@ impl SplitRule {
                 let (fold, of) = (Folds::new(*seed, "fold", *folds), *folds);
                 let mut folds = if of == 0 { Vec::new() } else { drawn.iter().map(|id| fold.of(*id)).collect() };
                 if let Some(values) = values {
-                    group_folds::apply_assignment(groups, values, &mut folds)?;
+                    apply_assignment(groups, values, &mut folds)?;
                 }
                 let segments = drawn.iter().map(|id| split.segment(*id)).collect();
                 return Ok(Places { segments, left_out: Vec::new(), folds, of });
@@ -404,6 +402,23 @@ impl Grouped {
         }
         (starts, moved)
     }
+}
+
+/// Overwrites the hashed fold of each row whose group has been assigned to one.
+fn apply_assignment(assigned: &GroupFolds, groups: &ArrayRef, folds: &mut [u32]) -> Result<(), FitError> {
+    if assigned.is_empty() {
+        return Ok(());
+    }
+    let fold_of = |value: Option<&[u8]>| {
+        let at = assigned.binary_search_by(|(known, _)| known.as_deref().map(str::as_bytes).cmp(&value));
+        at.ok().map(|at| assigned[at].1)
+    };
+    let (codes, values) = distinct_texts(groups, Type::of(groups.data_type()).unwrap_or(Type::Text))?;
+    let (by_code, of_null): (Vec<Option<u32>>, _) = (values.iter().map(|value| fold_of(Some(&**value))).collect(), fold_of(None));
+    for (fold, code) in folds.iter_mut().zip(codes) {
+        *fold = by_code.get(code as usize).copied().unwrap_or(of_null).unwrap_or(*fold);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

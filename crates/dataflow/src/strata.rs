@@ -6,8 +6,9 @@ use sheaf_job::features::facts;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::statistics::strata::StrataOutput;
 
-use crate::features::{FitError, roles};
+use crate::features::FitError;
 use crate::pipeline::FitRequest;
+use crate::roles;
 use crate::view::{Output, RowIds, Source, View};
 
 /// Most classes.

@@ -6,8 +6,9 @@ use sheaf_job::features::facts;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::statistics::quantiles::QuantilesOutput;
 
-use crate::features::{FitError, Type, roles};
+use crate::features::{FitError, Type};
 use crate::pipeline::FitRequest;
+use crate::roles;
 use crate::view::{Output, Source, View};
 
 const DAY_NS: i64 = 86_400_000_000_000;

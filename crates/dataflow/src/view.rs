@@ -4,7 +4,9 @@
 mod beside;
 mod compiled;
 mod parts;
+pub(crate) mod term;
 
+use crate::fitted_pipeline::Pipeline;
 pub use beside::Beside;
 pub use compiled::CompiledView;
 pub(crate) use compiled::{Reading, reading, role_error};
@@ -22,7 +24,6 @@ use sheaf_learn::target_transform::TargetTransform;
 use crate::features::run::{self, Typed};
 use crate::features::trace::{Folded, Trail};
 use crate::features::{FitError, FittedStep, Type};
-use crate::pipeline::Pipeline;
 use crate::split::SplitRule;
 use crate::target::TargetSpec;
 

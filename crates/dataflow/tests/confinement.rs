@@ -7,6 +7,7 @@ use std::os::unix::fs::symlink;
 use crate::support::*;
 use serde_json::json;
 use sheaf_dataflow::error::DataError;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::{Remote, StoreOptions, Stores};
 
 fn with_bucket(folder: &Folder) -> Stores {
@@ -229,7 +230,7 @@ async fn sql_reads_no_files_and_writes_none() {
 async fn a_session_serves_only_the_configured_stores() {
     let folder = Folder::new();
     write_parquet(&folder.path("t.parquet"), &rows(0, 5), 5);
-    let session = with_bucket(&folder).session(NOW_NS);
+    let session = create_session(&with_bucket(&folder), NOW_NS);
     let read = |location: String| {
         let session = session.clone();
         async move {

@@ -62,7 +62,7 @@ pub enum Work {
     Paged {
         /// The work. Its dataset has neither files nor units, and its `origin` is the fingerprint of the complete dataset.
         work: Box<Work>,
-        /// The hash of the [`sheaf_dataflow::reader::pages::PageIndex`].
+        /// The hash of the [`sheaf_dataflow::pages::PageIndex`].
         index: String,
     },
 }

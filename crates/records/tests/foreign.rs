@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Float64Type};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use sheaf_dataflow::score::Scorer;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::{StoreOptions, Stores};
 use sheaf_records::foreign::{Imported, Said, import};
 
@@ -42,7 +43,7 @@ fn scored(imported: &Imported, rows: &RecordBatch) -> RecordBatch {
         details: sheaf_job::Details::default(),
     };
     let stores = Stores::new(StoreOptions::default()).unwrap();
-    scorer.compile(rows.schema(), &stores.session(0)).unwrap().score(rows).unwrap()
+    scorer.compile(rows.schema(), &create_session(&stores, 0)).unwrap().score(rows).unwrap()
 }
 
 /// What is said beside a file.

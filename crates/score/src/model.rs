@@ -7,6 +7,7 @@ use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use sheaf_dataflow::convert::is_omitted_field;
 use sheaf_dataflow::score::{Passing, Scorer, pipeline_features, set_input, training_spelling};
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::types;
 use sheaf_job::{Format, Job, LabelUse};
@@ -66,7 +67,7 @@ impl Opened {
         let scorer = Scorer { watch, ..Scorer::new(artifact.pipeline, artifact.model) };
         let columns = prepared_columns(&record, &scorer);
         let format = training_format(&record);
-        let passing = Passing::prepared(&scorer, &columns, &format.spelling, &stores.session(now_ns))?.counting(tally);
+        let passing = Passing::prepared(&scorer, &columns, &format.spelling, &create_session(&stores, now_ns))?.counting(tally);
         let prepared = Entrance::new(columns, format, passing, original_columns(&record));
         let asks_time = record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
             let sql = sql.to_lowercase();
@@ -118,8 +119,9 @@ impl Opened {
         pin_now(&mut job, now_ns);
         let fields = read.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
         let columns = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let planned =
-            Passing::of_table(&self.scorer, &job, &columns, &self.stores.session(now_ns), now_ns).await.map_err(Fault::from);
+        let planned = Passing::of_table(&self.scorer, &job, &columns, &create_session(&self.stores, now_ns), now_ns)
+            .await
+            .map_err(Fault::from);
         let passing = planned.map_err(|fault| fault.errors.into_iter().next().map_or(fault.message, |error| error.message))?;
         let passing = passing.counting(self.watched.as_ref().map(|(_, tally)| Arc::clone(tally)));
         Ok(Entrance::new(columns, training_format(&self.record), passing, &[]))

@@ -3,6 +3,7 @@
 use sheaf_dataflow::condition;
 use sheaf_dataflow::query::QueryRequest;
 use sheaf_dataflow::query::asked::Asked;
+use sheaf_dataflow::session::create_session;
 use sheaf_job::Table;
 
 use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds};
@@ -74,7 +75,7 @@ const TOKENS: &[&str] = &[
 fn open() -> InputParser {
     let scratch = ScratchStore::new();
     let tables = vec![Table::at("t", scratch.write("t.json", ROWS))];
-    let session = scratch.stores.session(0);
+    let session = create_session(&scratch.stores, 0);
     Box::new(move |input| {
         let sql = String::from_utf8_lossy(input).into_owned();
         let as_condition = condition::check(&sql, "filter");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use arrow::array::RecordBatch;
-use sheaf_dataflow::sql::Local;
+use sheaf_dataflow::local::Local;
 use sheaf_dataflow::stores::{StoreOptions, Stores};
 use tokio::runtime::Runtime;
 

@@ -20,6 +20,7 @@ use crate::features::FitError;
 use crate::features::kinds::{Type, cast_to, type_name};
 use crate::functions::CLOCK;
 use crate::operators;
+use crate::session::create_session;
 use crate::sql::plan_expression;
 use crate::stores::{StoreOptions, Stores};
 use crate::types::UTC;
@@ -239,8 +240,9 @@ fn literal(param: &Param) -> Option<ScalarValue> {
 
 /// The session that static validation plans with: that of the one session builder, without any store.
 pub(crate) fn planning_session() -> SessionContext {
-    static SESSION: LazyLock<SessionContext> =
-        LazyLock::new(|| Stores::new(StoreOptions::default()).expect("no store is configured, so none can be wrong").session(0));
+    static SESSION: LazyLock<SessionContext> = LazyLock::new(|| {
+        create_session(&Stores::new(StoreOptions::default()).expect("no store is configured, so none can be wrong"), 0)
+    });
     SESSION.clone()
 }
 

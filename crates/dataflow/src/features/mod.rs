@@ -9,31 +9,21 @@ pub(crate) mod hash;
 pub(crate) mod impute;
 pub(crate) mod kinds;
 pub(crate) mod lookup;
-pub(crate) mod measure;
 pub(crate) mod numeric;
 pub(crate) mod render;
-pub(crate) mod roles;
 pub(crate) mod run;
 pub(crate) mod sparse_vector;
 pub(crate) mod trace;
 pub(crate) mod vectors;
 pub(crate) mod words;
 
-use arrow::datatypes::Schema;
 use datafusion::common::DataFusionError;
-use sheaf_job::features::{NotFitted, Plan};
-use sheaf_job::{Job, JobError};
+use sheaf_job::JobError;
+use sheaf_job::features::NotFitted;
 
 pub use sheaf_job::features::{FittedStep, Op, Type};
 
 use crate::error::DataError;
-
-/// Validates roles and steps against the prepared columns.
-pub(crate) fn plan(job: &Job, prepared: &Schema) -> Result<Plan, Vec<JobError>> {
-    let mut errors = Vec::new();
-    let frame = roles::frame(job, prepared, &mut errors);
-    sheaf_job::features::plan(job, frame, errors, &expression::Planning)
-}
 
 /// Why features cannot be fitted or applied. Retrying helps with none of them.
 #[derive(Debug, thiserror::Error)]

@@ -2,17 +2,17 @@
 //! stands around them a formula (`syntax`). So they are summed up with every other metric, for slices, replicates and thresholds too.
 
 mod syntax;
-pub(crate) mod term;
 
 use arrow::datatypes::Schema;
 use sheaf_job::{Job, JobError};
 use sheaf_learn::metrics::formula::{Formula, Measures};
 use sheaf_learn::model::{Model, Task};
 
-use self::term::{Input, Term};
-use crate::features::{Type, expression, roles};
-use crate::pipeline::Pipeline;
+use crate::features::{Type, expression};
+use crate::fitted_pipeline::Pipeline;
+use crate::roles;
 use crate::score::Scorer;
+use crate::view::term::{Input, Term};
 use crate::view::{Beside, View};
 
 /// The measures of a job, planned over its prepared columns.

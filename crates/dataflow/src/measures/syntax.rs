@@ -8,7 +8,7 @@ use sheaf_job::{JobError, Param};
 use sheaf_learn::metrics::formula::{FUNCTIONS, Formula};
 
 use crate::condition;
-use crate::session::MAX_SQL_DEPTH;
+use crate::operators::MAX_SQL_DEPTH;
 use crate::sql::message;
 
 const AGGREGATES: [&str; 6] = ["sum", "avg", "mean", "count", "min", "max"];

@@ -12,12 +12,16 @@ use futures::future::BoxFuture;
 use sheaf_job::{Job, JobError, Param};
 
 use super::{Lone, Needs, Planned, check_key, of_tables, shard_rows, specs, warnings};
-use crate::dataset::{Dataset, FORMAT, QueryTable, Source, View};
+use crate::dataset::{Dataset, FORMAT};
 use crate::error::DataError;
-use crate::sql::{self, Query, QueryShape, TableShape, bundles, deadline};
+use crate::open_table;
+use crate::session::create_session;
+use crate::source::{QueryTable, Source, View};
+use crate::sql::{self, Query, QueryShape, TableShape, bundles};
 use crate::stores::Stores;
 use crate::table::{self, OpenTable};
-use crate::{physical, queries, rowwise, scan, sink};
+use crate::{batches, deadline};
+use crate::{physical, queries, scan, sink};
 
 /// A query as text, with everything that gives it its meaning but the tables.
 #[derive(Debug)]
@@ -49,7 +53,7 @@ impl General {
             };
             let mut open = Vec::with_capacity(tables.len());
             for table in tables {
-                open.push((table.name.clone(), table::pinned(stores, table).await?));
+                open.push((table.name.clone(), open_table::pinned(stores, table).await?));
             }
             self.over(session, stores, &open, &dataset.views).await.map(|(plan, _)| plan)
         })
@@ -70,7 +74,7 @@ impl General {
         let views = sql::view_texts(views);
         let query = sql::plan(session, &shapes, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
         let plan = query.unordered(&self.path).plan;
-        let schema = rowwise::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
+        let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
         if schema.fields().is_empty() {
             return Err(JobError::at(&self.path, "the query gives no columns").into());
         }
@@ -103,7 +107,7 @@ impl Planned {
     /// cluster.
     pub async fn materialise_here(&self, stores: &Stores, area: &str) -> Result<Dataset, DataError> {
         let general = self.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
-        let session = stores.session(general.now_ns);
+        let session = create_session(stores, general.now_ns);
         let failed = |e| crate::query::failure(&e);
         let logical = general.plan(&session, stores, &self.dataset).await?;
         let plan = session.state().create_physical_plan(&logical).await.map_err(failed)?;
@@ -121,7 +125,7 @@ pub(super) async fn plan(
     general: General,
     query: &Query,
 ) -> Result<Planned, DataError> {
-    let session = stores.session(general.now_ns);
+    let session = create_session(stores, general.now_ns);
     // As workers have it, who may get this plan: text has one type.
     session.state_ref().write().config_mut().options_mut().sql_parser.map_string_types_to_utf8view = false;
     session.state_ref().write().config_mut().options_mut().execution.parquet.schema_force_view_types = false;

@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
-use crate::dataset::{Dataset, QueryTable, Source};
+use crate::dataset::Dataset;
 use crate::physical::width;
 use crate::plan::{General, Needs, Planned};
+use crate::source::{QueryTable, Source};
 use crate::sql;
 
 /// The size of a table's files, in bytes, up to which one task is faster than a shuffle.

@@ -11,12 +11,16 @@ use futures::future::BoxFuture;
 use sheaf_job::Table;
 
 use super::{QueryRequest, failure};
+use crate::deadline;
 use crate::error::DataError;
+use crate::open_table;
+use crate::open_table::Question;
+use crate::pinned;
 use crate::reading::{self, BY_FIRST_RULES};
-use crate::scan::{self, pinned};
-use crate::sql::{self, Query, TableShape, ViewText, bundles, deadline};
+use crate::scan;
+use crate::sql::{self, Query, TableShape, ViewText, bundles};
 use crate::stores::Stores;
-use crate::table::{self, OpenTable, Question};
+use crate::table::{self, OpenTable};
 
 /// A planned question.
 pub struct Asked {
@@ -62,7 +66,7 @@ impl Asked {
         let views: Vec<_> = tables.iter().filter_map(view).collect();
         let question =
             Question { sql: &request.sql, views: &views, params: &request.params, now_ns: request.now_ns, whole: Vec::new() };
-        let open = table::open_for(stores, &named, &question).await?;
+        let open = open_table::open_for(stores, &named, &question).await?;
         for table in &rest {
             table::is_allowed(stores, table).await?;
         }

@@ -5,9 +5,7 @@ use sheaf_job::JobError;
 
 use crate::error::DataError;
 use crate::sql;
-
-/// Where errors say that the statement is wrong.
-pub const JOB_PATH: &str = "sql";
+use crate::sql::JOB_PATH;
 
 /// How [`DataError::InputChanged`] begins: engines hand errors on as text.
 pub const CHANGED: &str = "input changed: ";

@@ -19,9 +19,10 @@ use super::asked::Asked;
 use super::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, Rows, RunQueries, failure};
 use crate::error::DataError;
 use crate::physical::quick;
-use crate::rowwise;
+use crate::session::create_session;
 use crate::sql;
 use crate::stores::Stores;
+use crate::{batches, rowwise};
 
 /// How queries run here.
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +58,7 @@ impl Local {
 
     /// A session of its own for each question: its clock is the question's.
     fn session(&self, now_ns: i64, partitions: Option<usize>) -> Result<SessionContext, DataError> {
-        let state = self.stores.session(now_ns).state();
+        let state = create_session(&self.stores, now_ns).state();
         let config = state
             .config()
             .clone()
@@ -114,7 +115,7 @@ impl Local {
         let request = QueryRequest { sql, tables, params, now_ns, stop_after: rows, partitions: None };
         let (progress, _) = watch::channel(QueryProgress::default());
         let found = self.start(&request, &path, progress).await?;
-        let schema = rowwise::prepared_schema(&found.schema, &path)?;
+        let schema = batches::prepared_schema(&found.schema, &path)?;
         let to = Arc::clone(&schema);
         let rows = found.rows.map(move |batch| rowwise::as_prepared(&batch?, &to).map_err(|e| failure(&e)));
         Ok(QueryRows { schema, rows: Box::pin(rows), warnings: found.warnings })

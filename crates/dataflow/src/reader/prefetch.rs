@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::dataset::Unit;
 use crate::error::DataError;
 use crate::load::{Batches, DecodeJob, Loader, Program};
+use crate::source::Unit;
 
 /// The maximum number of row groups or footers that one reader fetches ahead.
 pub(crate) const PREFETCH_UNITS: usize = 16;

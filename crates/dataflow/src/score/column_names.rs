@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use arrow::datatypes::Schema;
 
 use crate::features::Op;
-use crate::pipeline::Pipeline;
+use crate::fitted_pipeline::Pipeline;
 
 /// The id of the one feature step of an imported model.
 pub const IMPORT_STEP: &str = "import";

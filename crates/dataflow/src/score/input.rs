@@ -3,7 +3,7 @@
 use sheaf_job::{CsvOptions, Job, LabelUse, ScoringInput, TrainingTable};
 
 use crate::convert::default_spelling;
-use crate::pipeline::Pipeline;
+use crate::fitted_pipeline::Pipeline;
 use crate::reading::{TableReading, TextReading};
 use crate::sql::whole_table;
 

@@ -12,9 +12,9 @@ use parquet::basic::Compression;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use sheaf_learn::hash::{self, ValueHasher};
 
-use super::{SortedRows, failed, hashes};
+use super::{Placing, SortedRows, failed, hashes};
 use crate::error::DataError;
-use crate::queries::{self, Placing};
+use crate::queries;
 use crate::{encoding, rowid};
 
 /// The number of rows in a row group, before it is rounded up to a multiple of the shard size.

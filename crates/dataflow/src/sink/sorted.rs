@@ -10,9 +10,8 @@ use arrow::buffer::ScalarBuffer;
 use arrow::compute::{concat_batches, interleave_record_batch, take_record_batch};
 use sheaf_learn::hash::ValueHasher;
 
-use super::{failed, places};
+use super::{Placing, failed, places};
 use crate::error::DataError;
-use crate::queries::Placing;
 use crate::rowid::RowValues;
 
 /// Rows in canonical order, with the hashes that they are sorted by.

@@ -7,10 +7,10 @@ use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
 use sheaf_learn::shard::Column;
 
+use super::term::{CompiledTerm, Term};
 use super::{Reading, reading};
 use crate::features::FitError;
 use crate::features::distinct::distinct_texts;
-use crate::measures::term::{CompiledTerm, Term};
 use crate::queries;
 use crate::split::Grouped;
 

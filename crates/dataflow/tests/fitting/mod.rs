@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::pipeline::{FitRequest, Fitting, Pipeline};
 use sheaf_dataflow::prepared::PreparedShard;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::{StoreOptions, Stores};
 use sheaf_dataflow::view::View;
 use sheaf_job::Job;
@@ -29,7 +30,7 @@ pub fn job(parts: Value) -> Job {
 
 /// The session that workers have.
 pub fn session() -> SessionContext {
-    Stores::new(StoreOptions::default()).unwrap().session(0)
+    create_session(&Stores::new(StoreOptions::default()).unwrap(), 0)
 }
 
 /// The batch in shards of so many rows.

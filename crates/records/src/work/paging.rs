@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::reader::pages::PageIndex;
+use sheaf_dataflow::pages::PageIndex;
 use tokio::sync::Mutex;
 
 use super::Work;

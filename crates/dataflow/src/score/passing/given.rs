@@ -11,7 +11,7 @@ use sheaf_job::CsvOptions;
 use super::unreadable;
 use crate::convert::convert;
 use crate::features::FitError;
-use crate::{rowwise, types};
+use crate::{batches, types};
 
 /// The columns that are read from each batch.
 pub(super) struct InputColumns {
@@ -34,7 +34,7 @@ impl InputColumns {
             convert(field.name(), rows.column(*at), field.data_type(), &self.spelling).map_err(|e| FitError::Data(e.to_string()))
         };
         let columns = self.positions.iter().zip(self.schema.fields()).map(column).collect::<Result<_, _>>()?;
-        rowwise::batch(&self.schema, columns, rows.num_rows()).map_err(|e| unreadable(&e))
+        batches::batch(&self.schema, columns, rows.num_rows()).map_err(|e| unreadable(&e))
     }
 }
 

@@ -1,0 +1,75 @@
+//! Balanced cross-validation folds for data with few groups, like those of scikit-learn's `GroupKFold`.
+//!
+//! Hashing each group to a fold needs no pass over the rows, and gives even folds if there are many groups. With few
+//! groups it leaves folds uneven or empty, so their rows are counted and the groups are assigned by size.
+
+use std::cmp::Reverse;
+
+use arrow::datatypes::Schema;
+use serde_json::{Value, json};
+use sheaf_job::features::facts;
+use sheaf_job::{GroupFolds, Job};
+use sheaf_learn::hash::{ValueHasher, salted};
+use sheaf_learn::program::ProgramSpec;
+
+use crate::features::FitError;
+use crate::pipeline::FitRequest;
+use crate::roles;
+use crate::split::SplitRule;
+use crate::view::{Output, Source, View};
+
+/// More groups than this are hashed to their folds.
+const MAX_ASSIGNED_GROUPS: u64 = 1_000;
+
+/// Returns the request that counts the training rows of each value of `column`.
+pub fn count_request(job: &Job, column: &str, prepared: &Schema) -> FitRequest {
+    let outputs = vec![Output { name: column.to_owned(), source: Source::Text(column.to_owned()) }];
+    let view = View { outputs, split: SplitRule::of(job), ..View::of(roles::columns(prepared).inputs()) };
+    let params = json!({"limit": MAX_ASSIGNED_GROUPS, "segment": "train", "only_few": true});
+    let program = ProgramSpec { name: "vocabulary".into(), params, schema: view.schema() };
+    FitRequest { label: format!("count the groups of {column}"), view, program }
+}
+
+/// Assigns the counted groups to folds. The result is empty if there are enough groups to hash them.
+///
+/// # Errors
+/// The training rows have fewer groups than there are folds.
+pub fn assign_groups(job: &Job, column: &str, counted: Value) -> Result<GroupFolds, FitError> {
+    let vocabularies = facts::vocabulary("split", counted)?;
+    let seen = facts::column("split", &vocabularies, column)?;
+    if seen.values.is_empty() && seen.rows > seen.nulls {
+        return Ok(GroupFolds::new());
+    }
+    let mut groups: Vec<(Option<String>, u64)> = seen.values.iter().map(|(value, rows)| (Some(value.clone()), *rows)).collect();
+    groups.extend((seen.nulls > 0).then_some((None, seen.nulls)));
+    let folds = job.folds().unwrap_or(1);
+    if groups.len() < folds as usize {
+        return Err(FitError::Data(format!(
+            "{folds} folds need at least {folds} groups, but `{column}` has only {} in the training rows; use fewer folds, \
+             or group by a column with more distinct values",
+            groups.len()
+        )));
+    }
+    let seed = match SplitRule::of(job) {
+        SplitRule::Random { seed, .. } => seed,
+        _ => job.seed,
+    };
+    Ok(balance(groups, folds, seed))
+}
+
+/// Puts each group, the largest first, into the fold with the fewest rows. The seed orders groups of equal size.
+fn balance(mut groups: Vec<(Option<String>, u64)>, folds: u32, seed: u64) -> GroupFolds {
+    let mut hasher = ValueHasher::new();
+    groups.sort_by_cached_key(|(value, rows)| {
+        hasher.bytes(value.as_deref().unwrap_or_default().as_bytes());
+        (Reverse(*rows), salted(hasher.finish(), "fold", seed))
+    });
+    let (mut sizes, mut assigned) = (vec![0; folds as usize], GroupFolds::new());
+    for (value, rows) in groups {
+        let smallest = (0..folds).min_by_key(|fold| sizes[*fold as usize]).unwrap_or(0);
+        sizes[smallest as usize] += rows;
+        assigned.push((value, smallest));
+    }
+    assigned.sort();
+    assigned
+}

@@ -1,0 +1,171 @@
+//! The columns before the first step: prepared columns with their roles, and every way in which roles
+//! can clash with each other or with the columns' types.
+
+use std::collections::HashSet;
+
+use arrow::datatypes::{FieldRef, Schema};
+use sheaf_job::features::Plan;
+use sheaf_job::features::frame::{Col, Frame, Kind};
+use sheaf_job::{Job, JobError, Split, Strata, TimeSplit};
+
+use crate::features::kinds::type_name;
+use crate::features::{Type, expression};
+use crate::target;
+
+/// Prepared columns as a frame; errors are added to `errors`.
+pub(crate) fn frame(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) -> Frame {
+    let mut frame = columns(prepared);
+    let mut names = HashSet::new();
+    for field in prepared.fields() {
+        if !names.insert(field.name()) {
+            let error = JobError::at("prepare", format!("two columns are called `{}`", field.name()));
+            errors.push(error.hint("give one of them another name with AS"));
+        }
+    }
+    for (path, role, name) in listed(job) {
+        assign(&mut frame, &path, role, &name, errors);
+    }
+    for col in frame.cols.iter_mut().filter(|col| col.role.is_none() && is_row_label(&col.name)) {
+        (col.role, col.feature) = (Some(ROW_LABEL.to_owned()), false);
+    }
+    categorical(job, &mut frame, errors);
+    types(job, &frame, errors);
+    fractions(job, errors);
+    frame
+}
+
+/// Role of a column that nobody meant as one: it tells where a row once stood, and where rows lay sorted by the target it gives it away.
+pub(crate) const ROW_LABEL: &str = "row label";
+
+/// Whether pandas wrote the column beside those of a frame: its index, `__index_level_0__`.
+fn is_row_label(name: &str) -> bool {
+    let level = name.strip_prefix("__index_level_").and_then(|rest| rest.strip_suffix("__"));
+    level.is_some_and(|level| !level.is_empty() && level.bytes().all(|b| b.is_ascii_digit()))
+}
+
+/// Prepared columns without roles.
+pub(crate) fn columns(prepared: &Schema) -> Frame {
+    let column = |field: &FieldRef| {
+        let kind = match Type::of(field.data_type()) {
+            Some(ty) => Kind::Plain(ty),
+            None => Kind::Other(type_name(field.data_type())),
+        };
+        Col { kind, ..Col::plain(field.name(), Type::Bool) }
+    };
+    prepared.fields().iter().map(column).collect()
+}
+
+/// Every (path, role, column) of the job, the exclusive roles first.
+fn listed(job: &Job) -> Vec<(String, &'static str, String)> {
+    let roles = &job.columns;
+    let mut out = Vec::new();
+    let single = [
+        ("target", &roles.target),
+        ("weight", &roles.weight),
+        ("offset", &roles.offset),
+        ("time", &roles.time),
+        ("group", &roles.group),
+        ("query", &roles.query),
+    ];
+    for (role, name) in single {
+        out.extend(name.iter().map(|n| (format!("columns.{role}"), role, n.clone())));
+    }
+    if let Some(Split::Column { column, .. }) = &job.split {
+        out.push(("split.column".into(), "split", column.clone()));
+    }
+    if let Some(Split::Time(TimeSplit { column: Some(column), .. })) = &job.split {
+        out.push(("split.column".into(), "split", column.clone()));
+    }
+    if let Some(Split::Random { strata: Some(Strata { column: Some(column), .. }), .. }) = &job.split {
+        out.push(("split.column".into(), "split", column.clone()));
+    }
+    for (role, names) in [("key", &roles.key), ("ignore", &roles.ignore)] {
+        let path = |i: usize| if names.len() == 1 { format!("columns.{role}") } else { format!("columns.{role}[{i}]") };
+        out.extend(names.iter().enumerate().map(|(i, n)| (path(i), role, n.clone())));
+    }
+    out
+}
+
+/// Target, weight and offset are theirs alone; key, time, group, query, split and ignore may share a column.
+fn assign(frame: &mut Frame, path: &str, role: &str, name: &str, errors: &mut Vec<JobError>) {
+    let Some(col) = frame.get_mut(name) else {
+        errors.push(frame.unknown(path, name));
+        return;
+    };
+    match &mut col.role {
+        None => col.role = Some(role.to_string()),
+        Some(other) if ["target", "weight", "offset"].contains(&other.as_str()) || ["weight", "offset"].contains(&role) => {
+            let message = format!("column `{name}` cannot be {role} and {other} at once");
+            errors.push(JobError::at(path, message).hint(format!("name another column, or remove columns.{other}")));
+        }
+        Some(other) if other != role && role != "ignore" => *other = format!("{other}, {role}"),
+        Some(_) => {}
+    }
+    col.feature = false;
+}
+
+fn categorical(job: &Job, frame: &mut Frame, errors: &mut Vec<JobError>) {
+    for (i, name) in job.columns.categorical.iter().enumerate() {
+        let path = format!("columns.categorical[{i}]");
+        match frame.get_mut(name) {
+            None => errors.push(frame.unknown(&path, name)),
+            Some(col) if col.ty().is_some_and(Type::is_integer) => col.categorical = true,
+            // Text and booleans are categories anyway.
+            Some(col) if matches!(col.ty(), Some(Type::Text | Type::Bool)) => {}
+            Some(col) => {
+                let message = format!("column `{name}` is {}; only integers can be codes", col.kind.name());
+                errors.push(JobError::at(path, message).hint("cast it in `prepare`, or remove it from the list"));
+            }
+        }
+    }
+}
+
+fn types(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
+    for (role, name) in [("weight", &job.columns.weight), ("offset", &job.columns.offset)] {
+        let Some(col) = name.as_deref().and_then(|n| frame.get(n)) else { continue };
+        if !col.ty().is_some_and(Type::is_number) {
+            let message = format!("column `{}` is {}; a {role} is a number", col.name, col.kind.name());
+            errors.push(JobError::at(format!("columns.{role}"), message).hint("cast it in `prepare`"));
+        }
+    }
+    if let Some(Split::Column { column, .. }) = &job.split
+        && let Some(col) = frame.get(column)
+        && col.ty() != Some(Type::Text)
+    {
+        let message = format!("column `{column}` is {}; it must be text that names the segment", col.kind.name());
+        errors
+            .push(JobError::at("split.column", message).hint("make one in `prepare`: CASE WHEN … THEN 'test' ELSE 'train' END"));
+    }
+    if let Some(Split::Time(split)) = &job.split
+        && let Some(col) = split.column.as_ref().or(job.columns.time.as_ref()).and_then(|name| frame.get(name))
+        && !matches!(col.ty(), Some(Type::Date | Type::Timestamp))
+    {
+        let message = format!("column `{}` is {}; a split by time needs a date or a time", col.name, col.kind.name());
+        errors.push(JobError::at("split", message).hint("make one in `prepare`: CAST(… AS TIMESTAMP)"));
+    }
+    if let Some(Split::Random { strata: Some(strata), .. }) = &job.split
+        && let Some(col) = strata.column.as_ref().or(job.columns.target.as_ref()).and_then(|name| frame.get(name))
+        && !col.ty().is_some_and(|ty| ty.is_category() || ty.is_number())
+    {
+        let message =
+            format!("column `{}` is {}; a stratified split takes the same share of every class", col.name, col.kind.name());
+        errors.push(JobError::at("split", message).hint("name a column of classes: `column: …`; or write `by: random`"));
+    }
+    target::validate(job, frame, errors);
+}
+
+fn fractions(job: &Job, errors: &mut Vec<JobError>) {
+    let Some(Split::Random { test, validation, .. }) = &job.split else { return };
+    let fine = |f: f64| (0.0..1.0).contains(&f);
+    if !fine(*test) || !fine(*validation) || test + validation >= 1.0 {
+        let message = format!("test {test} and validation {validation} leave no training rows or are no fractions");
+        errors.push(JobError::at("split", message).hint("each at least 0, together less than 1"));
+    }
+}
+
+/// Validates roles and steps against the prepared columns.
+pub(crate) fn plan(job: &Job, prepared: &Schema) -> Result<Plan, Vec<JobError>> {
+    let mut errors = Vec::new();
+    let frame = frame(job, prepared, &mut errors);
+    sheaf_job::features::plan(job, frame, errors, &expression::Planning)
+}

@@ -1,0 +1,108 @@
+//! Arrow helpers that readers and SQL functions share: the batch size, strict casts and canonical floats.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::{
+    Array, ArrayRef, AsArray, ListArray, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray, TimestampNanosecondArray,
+};
+use arrow::compute::{CastOptions, cast, cast_with_options};
+use arrow::datatypes::{DataType, Date32Type, Field, Float32Type, Float64Type, Int64Type, Schema, SchemaRef, TimeUnit};
+use datafusion::common::DataFusionError;
+use sheaf_job::JobError;
+use sheaf_learn::hash;
+
+use crate::{rowid, types, vectors};
+
+/// Rows of a source batch. Batches are cut at multiples of it from the start of their load unit, whatever
+/// part of the unit is read, so that a batch-wise evaluation sees the same batches everywhere.
+pub const BATCH_ROWS: usize = 8192;
+
+/// A key of 16 bytes as people write it: `8-4-4-4-12`.
+fn uuid(key: &[u8]) -> String {
+    let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &hex[part]).join("-")
+}
+
+/// Casts without turning what does not fit into nulls.
+pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusionError> {
+    if array.data_type() == to {
+        return Ok(Arc::clone(array));
+    }
+    if let (DataType::Utf8, Some(keys)) = (to, array.as_fixed_size_binary_opt().filter(|keys| keys.value_length() == 16)) {
+        return Ok(Arc::new(keys.iter().map(|key| key.map(uuid)).collect::<StringArray>()));
+    }
+    if let (DataType::List(_), Some(vectors)) = (to, array.as_struct_opt()) {
+        return vectors::dense(vectors).map_err(DataFusionError::Execution);
+    }
+    Ok(cast_with_options(array, to, &CastOptions { safe: false, ..Default::default() })?)
+}
+
+/// A batch that may have no columns.
+pub fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, DataFusionError> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
+}
+
+/// The nanoseconds in a day.
+pub const DAY_NS: i64 = 86_400_000_000_000;
+
+/// Dates or times as nanoseconds, the first or last of them for those beyond; `None` for other values.
+pub fn in_range(values: &ArrayRef) -> Option<ArrayRef> {
+    let (times, zone): (TimestampNanosecondArray, _) = match values.data_type() {
+        DataType::Date32 => (values.as_primitive::<Date32Type>().unary(|days| i64::from(days).saturating_mul(DAY_NS)), None),
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => return Some(Arc::clone(values)),
+        DataType::Timestamp(unit, zone) => {
+            let factor = match unit {
+                TimeUnit::Second => 1_000_000_000,
+                TimeUnit::Millisecond => 1_000_000,
+                TimeUnit::Microsecond | TimeUnit::Nanosecond => 1_000,
+            };
+            // A time is a whole number to Arrow: this only takes the type away.
+            let numbers: PrimitiveArray<Int64Type> = cast(values, &DataType::Int64).ok()?.as_primitive().clone();
+            (numbers.unary(|time| time.saturating_mul(factor)), zone.clone())
+        }
+        _ => return None,
+    };
+    Some(Arc::new(times.with_timezone_opt(zone)))
+}
+
+/// Floats as they are stored: −0.0 becomes 0.0, every NaN the one NaN.
+pub fn canonical_values(array: &ArrayRef) -> ArrayRef {
+    match array.data_type() {
+        DataType::List(item) => {
+            let (_, offsets, numbers, nulls) = array.as_list::<i32>().clone().into_parts();
+            Arc::new(ListArray::new(Arc::clone(item), offsets, canonical_values(&numbers), nulls))
+        }
+        DataType::Float64 => Arc::new(array.as_primitive::<Float64Type>().unary::<_, Float64Type>(hash::canonical_f64)),
+        DataType::Float32 => {
+            let canonical = |v: f32| if v.is_nan() { f32::from_bits(0x7fc0_0000) } else { v + 0.0 };
+            Arc::new(array.as_primitive::<Float32Type>().unary::<_, Float32Type>(canonical))
+        }
+        _ => Arc::clone(array),
+    }
+}
+
+/// Columns of prepared rows for those that a query gives.
+pub fn prepared_schema(given: &Schema, path: &str) -> Result<SchemaRef, JobError> {
+    let field = |field: &Arc<Field>| match types::prepared_type(field.data_type()) {
+        Some(data_type) => Ok(Field::new(field.name(), data_type, true)),
+        None => Err(JobError::at(
+            path,
+            format!("column `{}` has the type {}, which is not supported", field.name(), field.data_type()),
+        )
+        .hint("leave it out of the SELECT or CAST it to a number, text, boolean, date, timestamp or list of numbers")),
+    };
+    let fields = given.fields().iter().map(field).collect::<Result<Vec<_>, _>>()?;
+    let mut names = HashSet::new();
+    for field in &fields {
+        if field.name() == rowid::ROW_ID {
+            return Err(JobError::at(path, format!("the column name `{}` is reserved", rowid::ROW_ID)).hint("rename it with AS"));
+        }
+        if !names.insert(field.name()) {
+            return Err(JobError::at(path, format!("column `{}` stands twice in the result", field.name()))
+                .hint("name one of them with AS"));
+        }
+    }
+    Ok(Arc::new(Schema::new(fields)))
+}

@@ -1,0 +1,188 @@
+//! Conversion of input columns to the types that a model was trained with.
+//!
+//! Files, Arrow streams and HTTP requests all pass through [`convert`], so they accept the same values and give the
+//! same predictions. A value that would have to be guessed, such as a number for a timestamp, is an error.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, new_null_array};
+use arrow::compute::kernels::cmp::neq;
+use arrow::compute::{cast, nullif};
+use arrow::datatypes::{DataType, Float32Type, Float64Type, TimeUnit};
+use arrow::util::display::array_value_to_string;
+use sheaf_job::CsvOptions;
+use sheaf_learn::suggest::nearest;
+
+use crate::batches::{cast_strict, in_range};
+use crate::{text, types};
+
+/// Every integer up to this magnitude is an f64. A larger float may be a rounded identifier.
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
+
+/// A value that does not fit the type of its column.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("column `{column}` holds {value:.60}; the model knows {}", describe(.expected))]
+pub struct ConversionError {
+    /// The name of the column.
+    pub column: String,
+    /// The index of the value in its array.
+    pub row: usize,
+    /// The value, as the message shows it.
+    pub value: String,
+    /// The type that the model was trained with.
+    pub expected: DataType,
+}
+
+fn describe(expected: &DataType) -> String {
+    let name = types::name(expected);
+    match expected {
+        DataType::Boolean => "booleans there, so pass true, false, 0 or 1".to_owned(),
+        DataType::Utf8 => "text there, so pass the column as text, spelled as in training".to_owned(),
+        DataType::Int64 => "integers there".to_owned(),
+        DataType::Date32 => "dates there, so pass a date without a time of day, such as \"2026-04-01\"".to_owned(),
+        DataType::Timestamp(..) => "timestamps there, so pass a time as text, such as \"2026-04-01T09:30:00Z\"".to_owned(),
+        DataType::List(_) => "lists of numbers there".to_owned(),
+        integer if integer.is_integer() => format!("integers of the type {name} there"),
+        _ => format!("numbers of the type {name} there"),
+    }
+}
+
+/// Returns how values are spelled in text that does not come from a CSV table: ISO dates, decimal points, and the usual
+/// words for missing values.
+pub fn default_spelling() -> CsvOptions {
+    CsvOptions { lenient: true, ..CsvOptions::default() }
+}
+
+/// Converts a column to the type `to`. Text is parsed like a CSV field with the options `spelling`. Floats are rounded
+/// to a narrower float type. A column of missing values converts to any type.
+///
+/// # Errors
+/// Returns the first value that has no equivalent in `to`.
+pub fn convert(column: &str, array: &ArrayRef, to: &DataType, spelling: &CsvOptions) -> Result<ArrayRef, ConversionError> {
+    if array.data_type() == to {
+        return Ok(Arc::clone(array));
+    }
+    let array = &decode(array);
+    let error = |row: usize| ConversionError { column: column.to_owned(), row, value: show(array, row), expected: to.clone() };
+    if array.data_type() == &DataType::Utf8 && to != &DataType::Utf8 && !array.is_empty() {
+        // CSV files are read as f64 first. Parsing straight to f32 could round differently.
+        let wide = if to.is_floating() { &DataType::Float64 } else { to };
+        let mut parsed = text::values(array, column, wide, spelling);
+        if parsed.is_err() && is_discrete(to) {
+            parsed = text::values(&respell_integers(array.as_string(), &spelling.of_column(column)), column, to, spelling);
+        }
+        let parsed = parsed.map_err(|(row, _)| error(row.unwrap_or_default()))?;
+        return convert(column, &parsed, to, spelling);
+    }
+    let converted = cast_or_null(array, to).unwrap_or_else(|| new_null_array(to, array.len()));
+    let nulls = array.logical_nulls();
+    if converted.null_count() == nulls.as_ref().map_or(0, |nulls| nulls.null_count()) {
+        return Ok(converted);
+    }
+    let is_missing = |row: usize| nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) || is_nan(array, row);
+    match (0..array.len()).find(|row| converted.is_null(*row) && !is_missing(*row)) {
+        Some(row) => Err(error(row)),
+        None => Ok(converted),
+    }
+}
+
+fn is_discrete(kind: &DataType) -> bool {
+    kind.is_integer() || *kind == DataType::Boolean
+}
+
+/// Rewrites the integers that are spelled as floats, such as "3e0" and "1.0", as plain digits. Other strings are unchanged.
+fn respell_integers(texts: &StringArray, spelling: &CsvOptions) -> ArrayRef {
+    let has_decimal_points = spelling.decimal.is_none_or(|sign| sign == '.') && spelling.thousands != Some('.');
+    let parse = |text: &str| {
+        let is_number = (has_decimal_points || !text.contains('.')) && spelling.null.iter().all(|null| null != text);
+        let number: f64 = text.trim().parse().ok().filter(|_| is_number)?;
+        // The limit itself may have been rounded from the next integer.
+        (number.fract() == 0.0 && number.abs() < MAX_EXACT_INTEGER).then_some(number as i64)
+    };
+    let respelled = texts.iter().map(|text| text.map(|text| parse(text).map_or(Cow::Borrowed(text), |n| n.to_string().into())));
+    Arc::new(respelled.collect::<StringArray>())
+}
+
+/// Replaces dictionaries, string views and half floats by the plain arrays that hold the same values.
+fn decode(array: &ArrayRef) -> ArrayRef {
+    let plain = match array.data_type() {
+        DataType::Dictionary(_, values) => values.as_ref().clone(),
+        DataType::LargeUtf8 | DataType::Utf8View => DataType::Utf8,
+        DataType::Float16 => DataType::Float32,
+        _ => return Arc::clone(array),
+    };
+    // If the cast fails, the caller reports the first value as one that does not fit.
+    cast(array, &plain).map_or_else(|_| Arc::clone(array), |plain| decode(&plain))
+}
+
+/// Casts an array, with nulls for the values that do not fit. Returns `None` if no value of its type can fit.
+fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
+    use DataType as T;
+    let is_number = |kind: &DataType| kind.is_numeric() || *kind == T::Boolean;
+    match (array.data_type(), to) {
+        (from, to) if from == to => Some(Arc::clone(array)),
+        (T::Float32 | T::Float64, _) if is_discrete(to) => {
+            let floats = cast(array, &T::Float64).ok()?;
+            let to_integer = |x: f64| (x.fract() == 0.0 && x.abs() <= MAX_EXACT_INTEGER).then_some(x as i64);
+            let integers: Int64Array = floats.as_primitive::<Float64Type>().unary_opt(to_integer);
+            cast_or_null(&(Arc::new(integers) as ArrayRef), to)
+        }
+        (T::Float64, T::Decimal128(..)) => {
+            // The shortest decimal form of a float is what was written in the file or request.
+            let digits: StringArray = array.as_primitive::<Float64Type>().iter().map(|x| x.map(|x| x.to_string())).collect();
+            cast(&digits, to).ok()
+        }
+        (from, _) if is_number(from) && is_discrete(to) => {
+            let converted = cast(array, to).ok()?;
+            null_where_changed(array, &cast(&converted, from).ok()?, &converted)
+        }
+        (from, _) if is_number(from) && to.is_numeric() => cast(array, to).ok(),
+        (T::Timestamp(unit, _), T::Date32) => {
+            // Only midnight in the column's own time zone is a date.
+            let dates = cast(array, to).ok()?;
+            let midnight = cast(&cast(&dates, &T::Timestamp(*unit, None)).ok()?, array.data_type()).ok()?;
+            null_where_changed(array, &midnight, &dates)
+        }
+        (T::Timestamp(..) | T::Date32, T::Timestamp(TimeUnit::Nanosecond, _)) => cast(&in_range(array)?, to).ok(),
+        (T::Timestamp(..) | T::Date32 | T::Date64, T::Timestamp(..) | T::Date32) => cast(array, to).ok(),
+        // Tables read times of day, UUIDs and unmarked strings as text.
+        (T::Time32(_) | T::Time64(_) | T::FixedSizeBinary(16) | T::Binary | T::LargeBinary | T::BinaryView, T::Utf8) => {
+            cast_strict(array, to).ok()
+        }
+        (from, T::List(_)) if from.is_nested() => cast_strict(array, to).ok(),
+        _ => None,
+    }
+}
+
+/// Returns `converted` with nulls in the rows where converting it back did not restore the original.
+fn null_where_changed(original: &ArrayRef, restored: &ArrayRef, converted: &ArrayRef) -> Option<ArrayRef> {
+    let changed: BooleanArray = neq(original, restored).ok()?;
+    nullif(converted, &changed).ok()
+}
+
+fn is_nan(array: &ArrayRef, row: usize) -> bool {
+    match array.data_type() {
+        DataType::Float32 => array.as_primitive::<Float32Type>().value(row).is_nan(),
+        DataType::Float64 => array.as_primitive::<Float64Type>().value(row).is_nan(),
+        _ => false,
+    }
+}
+
+fn show(array: &ArrayRef, row: usize) -> String {
+    match array.as_string_opt::<i32>() {
+        Some(texts) => format!("{:?}", texts.value(row)),
+        None => array_value_to_string(array, row).unwrap_or_else(|_| format!("a value of the type {}", array.data_type())),
+    }
+}
+
+/// Returns whether JSON records that never mention the field `name` mean that it is null, as writers such as Spark
+/// leave out null fields. They do not if one of the `given` fields looks like a misspelling of it, or if none of them is
+/// among the `trained` columns.
+pub fn is_omitted_field(name: &str, given: &[&str], trained: &[&str]) -> bool {
+    let holds =
+        |field: &str, column: &str| column.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'));
+    let (known, unknown): (Vec<&str>, Vec<&str>) =
+        given.iter().partition(|field| trained.iter().any(|column| holds(field, column)));
+    !known.is_empty() && nearest(name, unknown).is_none()
+}

@@ -1,0 +1,168 @@
+//! What the log of a Delta table says: its columns, and which files count.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::BooleanArray;
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::{DataType, Schema, TimeUnit};
+use arrow::json::LineDelimitedWriter;
+use delta_kernel::engine::arrow_conversion::TryIntoArrow;
+use delta_kernel::engine::arrow_data::ArrowEngineData;
+use delta_kernel::table_features::ColumnMappingMode;
+use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
+use serde::Deserialize;
+use url::Url;
+
+use super::engine::Reading;
+use crate::types::{self, ColumnSpec};
+
+/// The tag of a data file that names the job section or model that wrote it.
+pub(super) const WRITER_TAG: &str = "sheaf.writer";
+
+/// A table as of its last version.
+#[derive(Debug)]
+pub struct Log {
+    /// The URL of the table.
+    pub url: Url,
+    /// Columns that files hold.
+    pub columns: Vec<Column>,
+    /// Columns whose values the log says for each file.
+    pub partitions: Vec<Column>,
+    /// The active data files.
+    pub files: Vec<File>,
+}
+
+/// A column of a Delta table.
+#[derive(Debug)]
+pub struct Column {
+    /// The logical name and the type.
+    pub spec: ColumnSpec,
+    /// The name in files and in the log, which stays when a column is renamed.
+    pub stored: String,
+    /// The Parquet field id, if the table maps its columns by id.
+    pub(super) field_id: Option<i64>,
+}
+
+/// A file that counts.
+#[derive(Debug)]
+pub struct File {
+    /// The URL of the file.
+    pub url: Url,
+    /// The path exactly as the log spells it.
+    pub(super) path: String,
+    pub(super) size: u64,
+    /// Values of partition columns by their stored names.
+    pub values: BTreeMap<String, Option<String>>,
+    pub(crate) deleted: Option<DeletionVector>,
+    /// Statistics as JSON text.
+    pub(super) statistics: Option<String>,
+    /// The value of [`WRITER_TAG`].
+    pub(super) writer: Option<String>,
+    /// The base row id and the default row commit version, if the table tracks rows.
+    pub(super) row_tracking: Option<(i64, i64)>,
+}
+
+/// The deleted rows of a file.
+#[derive(Debug)]
+pub(crate) struct DeletionVector {
+    /// The descriptor, as in the log.
+    pub(super) descriptor: serde_json::Value,
+    /// The number of deleted rows.
+    pub(crate) rows: u64,
+}
+
+/// A row of the kernel's answer.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    path: String,
+    size: u64,
+    stats: Option<String>,
+    #[serde(default)]
+    deletion_vector: Option<serde_json::Value>,
+    #[serde(default)]
+    file_constant_values: Constants,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Constants {
+    #[serde(default)]
+    partition_values: BTreeMap<String, Option<String>>,
+    #[serde(default)]
+    tags: BTreeMap<String, Option<String>>,
+    base_row_id: Option<i64>,
+    default_row_commit_version: Option<i64>,
+}
+
+/// Reads the log. It blocks.
+pub(super) fn read(reading: &Reading, table: &Url) -> KernelResult<Log> {
+    let snapshot = Snapshot::builder_for(table.as_str()).build(reading)?;
+    let schema = snapshot.schema();
+    let arrow: Schema = schema.as_ref().try_into_arrow()?;
+    let by = snapshot.table_configuration().metadata().partition_columns().to_vec();
+    let mapping = snapshot.table_configuration().column_mapping_mode();
+    let (mut columns, mut partitions) = (Vec::new(), Vec::new());
+    for (field, own) in schema.fields().zip(arrow.fields()) {
+        let stored = field.physical_name(mapping).to_owned();
+        let field_id = field.column_mapping_id().filter(|_| mapping == ColumnMappingMode::Id);
+        let spec = ColumnSpec { name: field.name().clone(), kind: kind(own.data_type()) };
+        let to = if by.iter().any(|name| name == field.name()) { &mut partitions } else { &mut columns };
+        to.push(Column { spec, stored, field_id });
+    }
+    Ok(Log { url: table.clone(), columns, partitions, files: active_files(&snapshot, reading)? })
+}
+
+/// Returns the data files of a snapshot, sorted by URL. It blocks.
+pub(super) fn active_files(snapshot: &SnapshotRef, reading: &Reading) -> KernelResult<Vec<File>> {
+    let scan = Arc::clone(snapshot).scan_builder().build()?;
+    let mut files = Vec::new();
+    for found in scan.scan_metadata(reading)? {
+        let (data, selected) = found?.scan_files.into_parts();
+        let batch = ArrowEngineData::try_from_engine_data(data)?.record_batch().clone();
+        // What the vector does not reach is selected.
+        let rows = (0..batch.num_rows()).map(|row| Some(selected.get(row).copied().unwrap_or(true)));
+        let batch = filter_record_batch(&batch, &rows.collect::<BooleanArray>())?;
+        let mut lines = LineDelimitedWriter::new(Vec::new());
+        lines.write(&batch)?;
+        lines.finish()?;
+        for row in serde_json::Deserializer::from_slice(&lines.into_inner()).into_iter::<Row>() {
+            files.push(file(row?, snapshot.table_root())?);
+        }
+    }
+    files.sort_by(|a, b| a.url.cmp(&b.url));
+    Ok(files)
+}
+
+fn file(row: Row, table: &Url) -> KernelResult<File> {
+    let deleted = row.deletion_vector.filter(|vector| !vector.is_null()).map(|vector| {
+        let count = vector.get("cardinality").and_then(serde_json::Value::as_u64);
+        count
+            .map(|rows| DeletionVector { descriptor: vector, rows })
+            .ok_or_else(|| KernelError::generic("a deletion vector says no number of rows"))
+    });
+    let url = table.join(&row.path).map_err(KernelError::generic_err)?;
+    let mut constants = row.file_constant_values;
+    Ok(File {
+        url,
+        path: row.path,
+        size: row.size,
+        values: constants.partition_values,
+        deleted: deleted.transpose()?,
+        statistics: row.stats,
+        writer: constants.tags.remove(WRITER_TAG).flatten(),
+        row_tracking: constants.base_row_id.zip(constants.default_row_commit_version),
+    })
+}
+
+/// Name of a column's type, as its Parquet files have it.
+fn kind(stated: &DataType) -> String {
+    let own = match stated {
+        DataType::Timestamp(TimeUnit::Microsecond, Some(_)) => {
+            DataType::Timestamp(TimeUnit::Microsecond, Some(types::UTC.into()))
+        }
+        other => other.clone(),
+    };
+    types::name(&types::source_type(&own).unwrap_or(own))
+}

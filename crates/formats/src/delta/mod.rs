@@ -1,0 +1,71 @@
+//! Delta tables. The Delta kernel replays the log and writes checkpoints; Sheaf reads and writes the data files and the commits.
+//!
+//! Reading: `log` lists the active files, `skipping` prunes them by statistics, `mapping` identifies their columns, and `rows`
+//! applies deletion vectors and column mapping. Writing: [`write`] checks the table and commits, `layout` converts the rows, and
+//! `parts` splits them by partition.
+
+mod cast;
+mod checkpoint;
+mod commit;
+mod engine;
+mod features;
+mod layout;
+mod log;
+mod mapping;
+mod parts;
+mod rows;
+mod skipping;
+mod statistics;
+pub mod write;
+
+use delta_kernel::KernelError;
+use tokio::runtime::Handle;
+use url::{Position, Url};
+
+use crate::error::DataError;
+use crate::stores::{Stores, locate, root};
+use engine::Reading;
+pub use layout::DeltaLayout;
+pub use log::{Column, File, Log};
+pub(crate) use mapping::ColumnMapper;
+pub use parts::{PartitionBuffer, PartitionFile};
+pub(crate) use rows::{describe_file, rewritten};
+pub use skipping::LogStatistics;
+pub use statistics::{FileDescription, NanColumns};
+
+/// Reads the log of the table in a folder.
+pub(crate) async fn log(stores: &Stores, folder: &str) -> Result<Log, DataError> {
+    let (reading, table) = opened(stores, folder)?;
+    let read = tokio::task::spawn_blocking(move || log::read(&reading, &table));
+    let read = read.await.map_err(|e| DataError::internal(folder, e))?;
+    read.map_err(|error| failed(folder, "readable as", &error))
+}
+
+/// The store of a table for the kernel, and the table's URL there.
+fn opened(stores: &Stores, folder: &str) -> Result<(Reading, Url), DataError> {
+    let (store, path) = stores.resolve(folder)?;
+    let root = root(folder).map_or_else(|| "file:///".to_owned(), |root| format!("{root}/"));
+    let root = Url::parse(&root).map_err(|e| DataError::internal(folder, e))?;
+    let table = engine::url(&root, &format!("{path}/")).map_err(|e| DataError::internal(folder, e))?;
+    Ok((Reading { store, root, runtime: Handle::current() }, table))
+}
+
+fn failed(folder: &str, what: &str, error: &KernelError) -> DataError {
+    DataError::input(folder, format!("not {what} a Delta table: {}", error_text(error)))
+}
+
+/// Returns the whole message of a kernel error on one line.
+fn error_text(error: &KernelError) -> String {
+    error.without_backtrace().to_string().lines().map(str::trim).collect::<Vec<_>>().join(" ")
+}
+
+/// Where a file of the log lies, as our stores name it.
+pub(crate) fn location(url: &Url) -> Result<String, DataError> {
+    let path = object_store::path::Path::from_url_path(url.path()).map_err(|e| DataError::internal(url.as_str(), e))?;
+    let place = &url[..Position::BeforePath];
+    match url.scheme() {
+        "file" => Ok(locate("/", &path)),
+        _ if root(place).is_some() => Ok(locate(place, &path)),
+        scheme => Err(DataError::input(url.as_str(), format!("a Delta table has files at `{scheme}://`, which is not read"))),
+    }
+}

@@ -1,0 +1,99 @@
+//! Parquet files of Delta tables that are not read as they are: rows are deleted in them, or columns were renamed since. They are
+//! given on as a stream of Arrow IPC with the rows that count, under the names of today.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::datatypes::Schema;
+use arrow::ipc::writer::StreamEncoder;
+use arrow::record_batch::{RecordBatch, RecordBatchOptions};
+use bytes::Bytes;
+use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tokio::runtime::Handle;
+use url::Url;
+
+use super::engine::Reading;
+use super::log::File;
+use super::mapping::FileMapping;
+use crate::error::DataError;
+use crate::parquet_file::ParquetFile;
+use crate::pin::PinnedObject;
+use crate::read_transform::Rewritten;
+
+/// Describes a data file of the table at a URL.
+pub(crate) fn describe_file(table: &Url, file: &File, mapping: FileMapping) -> Rewritten {
+    let deleted = file.deleted.as_ref().map(|deleted| deleted.descriptor.to_string());
+    Rewritten { table: table.to_string(), names: mapping.renamed, deleted, hidden: mapping.hidden }
+}
+
+/// The rows that count, as Arrow IPC.
+pub(crate) fn rewritten(object: &PinnedObject, how: &Rewritten) -> BoxStream<'static, Result<Bytes, DataError>> {
+    let (object, how) = (object.clone(), how.clone());
+    stream::once(async move { encoded(object, how).await }).try_flatten().boxed()
+}
+
+async fn encoded(object: PinnedObject, how: Rewritten) -> Result<BoxStream<'static, Result<Bytes, DataError>>, DataError> {
+    let location = object.file().location.clone();
+    let deleted = match &how.deleted {
+        Some(vector) => deleted(&object, &how.table, vector).await?,
+        None => Vec::new(),
+    };
+    let file = ParquetFile::of(object).await?;
+    let total = file.row_groups().sum();
+    let rows = file.rows(kept(&deleted, total))?;
+    let names = file.names();
+    let visible: Arc<[usize]> = (0..names.len()).filter(|at| !how.hidden.contains(&names[*at])).collect();
+    let name = |name: &String| how.names.get(name).unwrap_or(name).clone();
+    let fields = visible.iter().map(|at| file.schema().field(*at).clone().with_name(name(&names[*at])));
+    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+    let failed = move |error: arrow::error::ArrowError| DataError::internal(&location, error);
+    let encoder = StreamEncoder::try_new(&schema).map_err(&failed)?;
+    let rows = rows.map_ok(move |batch| {
+        let columns = visible.iter().map(|at| Arc::clone(batch.column(*at))).collect();
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)
+    });
+    let state = (rows.boxed(), Some(encoder), failed);
+    let pieces = stream::try_unfold(state, |(mut rows, encoder, failed)| async move {
+        let Some(mut encoder) = encoder else { return Ok::<_, DataError>(None) };
+        let buffers = match rows.try_next().await? {
+            None => return Ok(Some((encoder.finish().map_err(&failed)?, (rows, None, failed)))),
+            Some(batch) => encoder.encode(&batch.map_err(&failed)?).map_err(&failed)?,
+        };
+        Ok(Some((buffers, (rows, Some(encoder), failed))))
+    });
+    let bytes = |buffers: Vec<arrow::buffer::Buffer>| stream::iter(buffers).map(|buffer| Ok(Bytes::copy_from_slice(&buffer)));
+    Ok(pieces.map_ok(bytes).try_flatten().boxed())
+}
+
+/// Numbers of the rows that do not count, ascending.
+async fn deleted(object: &PinnedObject, table: &str, vector: &str) -> Result<Vec<u64>, DataError> {
+    let broken = |error: &dyn std::fmt::Display| DataError::input(&object.file().location, format!("deleted rows: {error}"));
+    let vector: DeletionVectorDescriptor = serde_json::from_str(vector).map_err(|e| broken(&e))?;
+    let table = Url::parse(table).map_err(|e| broken(&e))?;
+    let root = table.join("/").map_err(|e| broken(&e))?;
+    let reading = Reading { store: object.store(), root, runtime: Handle::current() };
+    let read = tokio::task::spawn_blocking(move || vector.row_indexes(Arc::new(reading), &table)).await;
+    read.map_err(|e| broken(&e))?.map_err(|e| broken(&e))
+}
+
+/// What lies between deleted rows.
+fn kept(deleted: &[u64], total: u64) -> Vec<Range<u64>> {
+    let ends = deleted.iter().copied().chain([total]);
+    let starts = [0].into_iter().chain(deleted.iter().map(|row| row + 1));
+    starts.zip(ends).filter(|(start, end)| start < end).map(|(start, end)| start..end).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_between_deleted_ones_are_kept() {
+        assert_eq!(kept(&[3], 5), [0..3, 4..5]);
+        assert_eq!(kept(&[0, 1, 4], 7), [2..4, 5..7]);
+        assert!(kept(&[0, 1], 2).is_empty() && kept(&[], 0).is_empty());
+    }
+}

@@ -1,0 +1,127 @@
+//! Data skipping: the per-file statistics of the Delta log, in the form that DataFusion's pruning predicates read.
+//!
+//! Other writers round or truncate some bounds. Those are widened or ignored, so that a file with a matching row is never skipped.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, BooleanArray, StringArray, UInt64Array};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
+use datafusion::common::{Column as ColumnName, ScalarValue};
+use datafusion::physical_optimizer::pruning::PruningStatistics;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::log::{Column, File, Log};
+use crate::types::{self, ColumnSpec};
+
+/// The most decimal digits that survive a writer that stores decimal bounds as doubles, as deltalake does.
+const MAX_EXACT_DIGITS: u8 = 15;
+
+/// Spark and deltalake truncate timestamp bounds to milliseconds.
+const TIMESTAMP_TOLERANCE_MICROS: i64 = 999;
+
+/// The statistics of all files of a table.
+pub struct LogStatistics<'l> {
+    log: &'l Log,
+    files: Vec<ParsedStatistics>,
+}
+
+/// The `stats` of an `add` action, keyed by physical column names.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ParsedStatistics {
+    num_records: Option<u64>,
+    min_values: Option<HashMap<String, Value>>,
+    max_values: Option<HashMap<String, Value>>,
+    null_count: Option<HashMap<String, Value>>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum BoundSide {
+    Min,
+    Max,
+}
+
+impl<'l> LogStatistics<'l> {
+    /// Parses the statistics. They are optional in the protocol, so a file whose statistics cannot be parsed is never skipped.
+    pub fn parse(log: &'l Log) -> Self {
+        let parse = |file: &File| file.statistics.as_deref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        Self { log, files: log.files.iter().map(parse).collect() }
+    }
+
+    /// Returns the columns that may have statistics.
+    pub fn columns(&self) -> Vec<ColumnSpec> {
+        self.log.columns.iter().map(|column| column.spec.clone()).collect()
+    }
+
+    fn find(&self, name: &ColumnName) -> Option<(&Column, DataType)> {
+        let column = self.log.columns.iter().find(|column| column.spec.name == name.name)?;
+        Some((column, types::parse(&column.spec.kind).filter(|data_type| !data_type.is_nested())?))
+    }
+
+    fn bounds(&self, name: &ColumnName, side: BoundSide) -> Option<ArrayRef> {
+        let (column, data_type) = self.find(name)?;
+        if matches!(data_type, DataType::Decimal128(precision, _) if precision > MAX_EXACT_DIGITS) {
+            return None;
+        }
+        let text = |(file, statistics): (&File, &ParsedStatistics)| {
+            // Other writers leave NaN out of their bounds. Sheaf writes none for a column that contains NaN.
+            if data_type.is_floating() && file.writer.is_none() {
+                return None;
+            }
+            let bounds = if side == BoundSide::Min { &statistics.min_values } else { &statistics.max_values };
+            match (bounds.as_ref()?.get(&column.stored)?, &data_type) {
+                // A long string may have been cut to a prefix.
+                (Value::String(text), DataType::Utf8) if side == BoundSide::Max => Some(format!("{text}{}", char::MAX)),
+                (Value::String(text), _) => Some(text.clone()),
+                (_, DataType::Utf8) => None,
+                (other @ (Value::Number(_) | Value::Bool(_)), _) => Some(other.to_string()),
+                _ => None,
+            }
+        };
+        let texts: StringArray = self.log.files.iter().zip(&self.files).map(text).collect();
+        let bounds = cast(&texts, &data_type).ok()?;
+        let DataType::Timestamp(TimeUnit::Microsecond, zone) = data_type else { return Some(bounds) };
+        let widen = |time: i64| match side {
+            BoundSide::Max => time.saturating_add(TIMESTAMP_TOLERANCE_MICROS),
+            // Truncation toward zero raises a time before 1970.
+            BoundSide::Min if time <= 0 => time.saturating_sub(TIMESTAMP_TOLERANCE_MICROS),
+            BoundSide::Min => time,
+        };
+        let times = bounds.as_primitive::<TimestampMicrosecondType>();
+        Some(Arc::new(times.unary::<_, TimestampMicrosecondType>(widen).with_timezone_opt(zone)))
+    }
+}
+
+impl PruningStatistics for LogStatistics<'_> {
+    fn min_values(&self, column: &ColumnName) -> Option<ArrayRef> {
+        self.bounds(column, BoundSide::Min)
+    }
+
+    fn max_values(&self, column: &ColumnName) -> Option<ArrayRef> {
+        self.bounds(column, BoundSide::Max)
+    }
+
+    fn num_containers(&self) -> usize {
+        self.files.len()
+    }
+
+    fn null_counts(&self, column: &ColumnName) -> Option<ArrayRef> {
+        let (column, _) = self.find(column)?;
+        // With a deletion vector, the count may or may not include the deleted rows.
+        let count = |(file, statistics): (&File, &ParsedStatistics)| {
+            statistics.null_count.as_ref().filter(|_| file.deleted.is_none())?.get(&column.stored)?.as_u64()
+        };
+        Some(Arc::new(self.log.files.iter().zip(&self.files).map(count).collect::<UInt64Array>()))
+    }
+
+    fn row_counts(&self) -> Option<ArrayRef> {
+        Some(Arc::new(self.files.iter().map(|statistics| statistics.num_records).collect::<UInt64Array>()))
+    }
+
+    fn contained(&self, _: &ColumnName, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {
+        None
+    }
+}

@@ -1,0 +1,64 @@
+//! How the columns of a Parquet file are encoded.
+
+use std::collections::HashSet;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::{DataType, Float32Type, Float64Type, Schema};
+use parquet::basic::{Compression, Encoding};
+use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
+
+/// Values of a column that are looked at.
+const LOOKED_AT: usize = 256;
+/// Times that a value must stand in a row group, on average, for a dictionary to be made.
+const REPEATS: usize = 4;
+
+/// For row groups of about `group_rows` rows that begin with these: Snappy, and dictionaries but for floats that seldom repeat. Making those took a tenth of a
+/// job's time, and the file larger.
+pub fn properties(first: &RecordBatch, group_rows: usize) -> WriterPropertiesBuilder {
+    let columns = first.schema_ref().fields().iter().zip(first.columns());
+    let plain = columns.filter(|(_, column)| seldom_repeats(column, group_rows)).map(|(field, _)| field.name().as_str());
+    let all = WriterProperties::builder().set_compression(Compression::SNAPPY);
+    plain.fold(all, |all, name| all.set_column_dictionary_enabled(name.into(), false))
+}
+
+/// For few rows that a job reads back at once: nothing that takes longer than to write and read the bytes that it saves.
+pub fn light(columns: &Schema) -> WriterPropertiesBuilder {
+    let all = WriterProperties::builder().set_compression(Compression::UNCOMPRESSED);
+    columns.fields().iter().filter(|field| field.data_type().is_primitive()).fold(all, |all, field| {
+        let (name, is_whole) = (field.name().as_str(), field.data_type().is_integer());
+        let encoding = if is_whole { Encoding::DELTA_BINARY_PACKED } else { Encoding::PLAIN };
+        all.set_column_dictionary_enabled(name.into(), false).set_column_encoding(name.into(), encoding)
+    })
+}
+
+/// Among m values that are drawn from d, about m² / 2d were there before (the birthday problem).
+fn seldom_repeats(column: &ArrayRef, rows: usize) -> bool {
+    let first: Vec<u64> = match column.data_type() {
+        DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(LOOKED_AT).map(f64::to_bits).collect(),
+        DataType::Float32 => {
+            column.as_primitive::<Float32Type>().iter().flatten().take(LOOKED_AT).map(|x| x.to_bits().into()).collect()
+        }
+        _ => return false,
+    };
+    let again = first.len() - first.iter().collect::<HashSet<_>>().len();
+    first.len() == LOOKED_AT && again <= LOOKED_AT / 8 && again * rows <= REPEATS * LOOKED_AT * LOOKED_AT / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::Float64Array;
+
+    use super::*;
+
+    #[test]
+    fn dictionaries_are_for_values_that_repeat_within_a_row_group() {
+        let of =
+            |different: u32| Arc::new(Float64Array::from_iter_values((0..1000).map(|n| f64::from(n % different)))) as ArrayRef;
+        assert!(seldom_repeats(&of(1000), 1 << 20));
+        assert!(seldom_repeats(&of(250), 8_000) && !seldom_repeats(&of(250), 65_536));
+        assert!(!seldom_repeats(&of(10), 300));
+        assert!(!seldom_repeats(&of(1000).slice(0, 100), 100));
+    }
+}

@@ -1,0 +1,68 @@
+//! Avro container files.
+
+mod framing;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UnionArray};
+use arrow::compute::interleave;
+use arrow::datatypes::{DataType, Schema};
+use arrow_avro::reader::ReaderBuilder;
+
+use super::{BATCH_ROWS, Input, RowFormat, Rows};
+use crate::batches::cast_strict;
+use crate::{table, types};
+pub(super) use framing::SYNC_MARKER_BYTES;
+use framing::{BlockPosition, FramedInput};
+
+pub(super) struct Avro;
+
+impl RowFormat for Avro {
+    fn rows(&self, file: Input, _: Option<&Schema>) -> Result<Rows, String> {
+        let failed = |error| format!("not readable as Avro: {error}");
+        let position = Rc::new(Cell::new(BlockPosition::Header));
+        let file = FramedInput { file, position: Rc::clone(&position) };
+        let reader = ReaderBuilder::new().with_batch_size(BATCH_ROWS).build(file).map_err(failed)?;
+        position.set(BlockPosition::Start);
+        // A file without rows has columns all the same.
+        let none = RecordBatch::new_empty(reader.schema());
+        let batches = std::iter::once(Ok(none)).chain(reader);
+        Ok(Box::new(batches.map(move |batch| batch.and_then(|batch| without_unions(&batch)).map_err(failed))))
+    }
+}
+
+/// Returns the length of the header, including its marker, if these first bytes of a file contain a valid one.
+pub(super) fn measure_header(head: &[u8]) -> Option<usize> {
+    let mut rest = head;
+    let is_valid = ReaderBuilder::new().build(&mut rest).is_ok();
+    is_valid.then_some(head.len() - rest.len())
+}
+
+/// Numbers of several types as those of one that holds them all.
+fn without_unions(batch: &RecordBatch) -> Result<RecordBatch, arrow::error::ArrowError> {
+    let schema = batch.schema_ref();
+    if !schema.fields().iter().any(|field| matches!(field.data_type(), DataType::Union(_, _))) {
+        return Ok(batch.clone());
+    }
+    let column = |values: &ArrayRef| values.as_union_opt().and_then(numbers).unwrap_or_else(|| Arc::clone(values));
+    let columns: Vec<ArrayRef> = batch.columns().iter().map(column).collect();
+    let fields = schema.fields().iter().zip(&columns);
+    let fields =
+        fields.map(|(field, values)| field.as_ref().clone().with_data_type(values.data_type().clone()).with_nullable(true));
+    RecordBatch::try_new(Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns)
+}
+
+/// The values of a union, if all of them are numbers or null.
+fn numbers(union: &UnionArray) -> Option<ArrayRef> {
+    let DataType::Union(fields, _) = union.data_type() else { return None };
+    let mut kinds = fields.iter().map(|(_, field)| types::name(field.data_type()));
+    let first = kinds.next()?;
+    let to = types::parse(&kinds.try_fold(first, |known, kind| table::common(&known, &kind))?).filter(DataType::is_numeric)?;
+    let values = fields.iter().map(|(id, _)| cast_strict(union.child(id), &to).ok()).collect::<Option<Vec<ArrayRef>>>()?;
+    let place = |id: i8| fields.iter().position(|(known, _)| known == id);
+    let rows = (0..union.len()).map(|row| Some((place(union.type_id(row))?, union.value_offset(row))));
+    let values: Vec<&dyn Array> = values.iter().map(AsRef::as_ref).collect();
+    interleave(&values, &rows.collect::<Option<Vec<_>>>()?).ok()
+}

@@ -1,0 +1,266 @@
+//! Summarizes the columns of one JSON, LIBSVM, Avro or Arrow file, or of a range of it.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::{DataType, Field};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::TryStreamExt;
+use serde::{Deserialize, Serialize};
+use sheaf_job::Format;
+
+use super::avro::{SYNC_MARKER_BYTES, measure_header};
+use super::{FOUND, FileBytes, RowFormat, json, of, options, raw};
+use crate::error::DataError;
+use crate::pin::{PinnedFile, PinnedObject};
+use crate::schema_tasks::{FilePass, InputError, RangeSummary, read_tail};
+use crate::stores::Stores;
+use crate::text::{DetectedPacking, Guess, MAX_COLUMNS};
+use crate::{types, vectors};
+
+/// The extensions of compressed files, which cannot be read from the middle.
+const COMPRESSED: [&str; 4] = [".gz", ".zst", ".bz2", ".xz"];
+/// The bytes at the start of an Avro file that are searched for the end of its header.
+const AVRO_HEADER_WINDOWS: [u64; 2] = [64 << 10, 4 << 20];
+
+/// Infers the columns of a table whose files are read row by row.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RowPass(pub(super) Format);
+
+/// The summary of a file or a range.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct RowSummary {
+    pub(super) packing: DetectedPacking,
+    /// The columns in the order of their first occurrence.
+    pub(super) columns: Vec<ColumnValues>,
+    /// The names of the JSON fields that hold an object in some record.
+    pub(super) objects: HashSet<String>,
+    pub(super) rows: u64,
+    /// A field of the first record that holds a list of records.
+    pub(super) nested_field: Option<String>,
+    /// The error that ended the read. A conflict between the columns above and those of earlier files is reported first.
+    pub(super) error: Option<InputError>,
+}
+
+/// The values of one column.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ColumnValues {
+    pub(super) name: String,
+    /// Whether any value is not null.
+    pub(super) has_values: bool,
+    pub(super) evidence: TypeEvidence,
+}
+
+/// The evidence for a column's type.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum TypeEvidence {
+    /// The distinct types that the files declare, in order.
+    Declared(Vec<String>),
+    /// The type depends on the values.
+    Inferred(Box<TextValues>),
+}
+
+/// The summary of values that are stored as text.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct TextValues {
+    pub(super) guess: Guess,
+    /// Whether any value is not a JSON string.
+    pub(super) has_bare: bool,
+    /// Whether any value is a JSON string.
+    has_strings: bool,
+    /// Whether some batch has nothing but JSON strings.
+    has_string_batch: bool,
+    /// Whether any value is not written like a list of numbers.
+    has_non_lists: bool,
+}
+
+impl TextValues {
+    /// Returns whether the column holds lists of numbers.
+    pub(super) fn are_vectors(&self) -> bool {
+        self.has_bare && !self.has_non_lists && !self.has_string_batch
+    }
+
+    /// Returns whether [`TextValues::are_vectors`] depends on where the batches end.
+    fn depends_on_batches(&self) -> bool {
+        self.has_bare && !self.has_non_lists && self.has_strings
+    }
+
+    fn add(&mut self, field: &Field, array: &ArrayRef) {
+        let texts = array.as_string::<i32>();
+        if array.null_count() < array.len() {
+            let is_bare = field.metadata().get(FOUND).is_some_and(|how| how != "quoted");
+            self.has_bare |= is_bare;
+            self.has_string_batch |= !is_bare;
+            self.has_strings |= field.metadata().contains_key(json::HAS_STRINGS);
+            self.has_non_lists = self.has_non_lists || !texts.iter().flatten().all(vectors::is_written);
+        }
+        self.guess.see_all(texts, &options());
+    }
+
+    fn merge(&mut self, next: Self) {
+        self.guess.merge(next.guess);
+        self.has_bare |= next.has_bare;
+        self.has_strings |= next.has_strings;
+        self.has_string_batch |= next.has_string_batch;
+        self.has_non_lists |= next.has_non_lists;
+    }
+}
+
+impl ColumnValues {
+    /// Appends the values of the same column in a later range or file.
+    pub(super) fn merge(&mut self, next: Self) {
+        self.has_values |= next.has_values;
+        match (&mut self.evidence, next.evidence) {
+            (TypeEvidence::Inferred(values), TypeEvidence::Inferred(next)) => values.merge(*next),
+            (_, TypeEvidence::Inferred(_)) => self.declare(types::name(&DataType::Utf8)),
+            (_, TypeEvidence::Declared(kinds)) => kinds.into_iter().for_each(|kind| self.declare(kind)),
+        }
+    }
+
+    fn declare(&mut self, kind: String) {
+        match &mut self.evidence {
+            TypeEvidence::Declared(kinds) if kinds.contains(&kind) => {}
+            TypeEvidence::Declared(kinds) => kinds.push(kind),
+            TypeEvidence::Inferred(_) => self.evidence = TypeEvidence::Declared(vec![types::name(&DataType::Utf8), kind]),
+        }
+    }
+}
+
+impl RowSummary {
+    async fn read(format: &'static dyn RowFormat, location: &str, bytes: FileBytes) -> Result<Self, DataError> {
+        let (mut summary, mut positions) = (Self::default(), HashMap::new());
+        let mut batches = raw(format, location.to_owned(), bytes, None);
+        loop {
+            match InputError::capture(batches.try_next().await)? {
+                Ok(Some(batch)) => summary.add(&batch, &mut positions),
+                Ok(None) => return Ok(summary),
+                Err(error) => return Ok(Self { error: Some(error), ..summary }),
+            }
+        }
+    }
+
+    fn add(&mut self, batch: &RecordBatch, positions: &mut HashMap<String, usize>) {
+        self.rows += batch.num_rows() as u64;
+        let marked = batch.schema_ref().metadata().iter().filter(|(_, mark)| *mark == json::OBJECT);
+        self.objects.extend(marked.map(|(name, _)| name.clone()));
+        for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
+            let position = *positions.entry(field.name().clone()).or_insert_with(|| {
+                let evidence = match field.metadata().contains_key(FOUND) {
+                    true => TypeEvidence::Inferred(Box::default()),
+                    false => TypeEvidence::Declared(Vec::new()),
+                };
+                self.columns.push(ColumnValues { name: field.name().clone(), has_values: false, evidence });
+                self.columns.len() - 1
+            });
+            let column = &mut self.columns[position];
+            column.has_values |= array.null_count() < array.len();
+            let TypeEvidence::Inferred(values) = &mut column.evidence else {
+                column.declare(types::name_of(field));
+                continue;
+            };
+            values.add(field, array);
+            if self.rows == 1 && self.nested_field.is_none() && is_list_of_records(array) {
+                self.nested_field = Some(field.name().clone());
+            }
+        }
+    }
+}
+
+/// Returns whether the only value of a column is a JSON list of objects.
+fn is_list_of_records(values: &ArrayRef) -> bool {
+    let text = values.as_string_opt::<i32>().filter(|texts| texts.len() == 1 && texts.is_valid(0)).map(|texts| texts.value(0));
+    text.and_then(|text| text.strip_prefix('[')).is_some_and(|rest| rest.trim_start().starts_with('{'))
+}
+
+impl RowPass {
+    fn reader(&self) -> Result<&'static dyn RowFormat, DataError> {
+        of(self.0).by_rows().ok_or_else(|| DataError::internal(self.0.name(), "the format is not read row by row"))
+    }
+
+    /// Returns the header that a decoder needs before a range, and the bytes that end a record or a block of records.
+    async fn find_framing(&self, object: &PinnedObject) -> Result<Option<(Bytes, Bytes)>, DataError> {
+        if self.0 != Format::Avro {
+            return Ok(Some((Bytes::new(), Bytes::from_static(b"\n"))));
+        }
+        for length in AVRO_HEADER_WINDOWS {
+            let head = object.read(0..object.file().size.min(length)).await?;
+            if let Some(end) = measure_header(&head) {
+                return Ok(Some((head.slice(..end), head.slice(end - SYNC_MARKER_BYTES as usize..end))));
+            }
+        }
+        Ok(None)
+    }
+}
+
+#[async_trait]
+impl FilePass for RowPass {
+    const FILE_KIND: &'static str = "rows_file";
+    const RANGE_KIND: &'static str = "rows_range";
+    type Summary = RowSummary;
+
+    async fn read_file(&self, stores: &Stores, file: &PinnedFile) -> Result<RowSummary, DataError> {
+        let (format, mut file, mut packing) = (self.reader()?, file.clone(), DetectedPacking::default());
+        if format.is_text() {
+            packing = DetectedPacking::detect(stores, &file).await?;
+            file.packing = packing.to_packing();
+        }
+        let summary = RowSummary::read(format, &file.location, FileBytes::of_pinned(file.open(stores)?)).await?;
+        Ok(RowSummary { packing, ..summary })
+    }
+
+    fn can_split(&self, file: &PinnedFile) -> bool {
+        let location = file.location.to_ascii_lowercase();
+        matches!(self.0, Format::Json | Format::Libsvm | Format::Avro) && !COMPRESSED.iter().any(|end| location.ends_with(end))
+    }
+
+    async fn read_range(
+        &self,
+        stores: &Stores,
+        file: &PinnedFile,
+        range: Range<u64>,
+    ) -> Result<Option<RangeSummary<RowSummary>>, DataError> {
+        let format: &'static dyn RowFormat = if self.0 == Format::Json { &json::JsonRange } else { self.reader()? };
+        if range.start == 0 && format.is_text() && DetectedPacking::detect(stores, file).await?.to_packing().is_some() {
+            return Ok(None);
+        }
+        let object = file.open(stores)?;
+        let Some((header, terminator)) = self.find_framing(&object).await? else { return Ok(None) };
+        let find_start = |window: &[u8]| memchr::memmem::rfind(window, &terminator).map(|position| position + terminator.len());
+        let mut bytes = range;
+        for offset in [&mut bytes.start, &mut bytes.end] {
+            if *offset < file.size {
+                let Some(tail) = read_tail(&object, *offset, &find_start).await? else { return Ok(None) };
+                *offset -= tail.len() as u64;
+            }
+        }
+        // A line break within a JSON record cuts the record, which is an error in the range before it.
+        let header = if bytes.start == 0 { Bytes::new() } else { header };
+        let summary = RowSummary::read(format, &file.location, FileBytes::of_range(object, header, bytes.clone())).await?;
+        Ok(summary.error.is_none().then_some(RangeSummary { bytes, summary }))
+    }
+
+    fn merge(&self, mut summary: RowSummary, next: RowSummary) -> Option<RowSummary> {
+        let positions: HashMap<String, usize> = summary.columns.iter().map(|column| column.name.clone()).zip(0..).collect();
+        for column in next.columns {
+            match positions.get(&column.name) {
+                Some(position) => summary.columns[*position].merge(column),
+                // New LIBSVM features are sorted within each batch, so their order depends on where the batches end.
+                None if self.0 == Format::Libsvm => return None,
+                None => summary.columns.push(column),
+            }
+        }
+        summary.objects.extend(next.objects);
+        summary.rows += next.rows;
+        // The error for too many columns names the record, which only a sequential read knows.
+        (summary.columns.len() <= MAX_COLUMNS).then_some(summary)
+    }
+
+    fn is_exact(&self, summary: &RowSummary) -> bool {
+        let is_ambiguous =
+            |column: &ColumnValues| matches!(&column.evidence, TypeEvidence::Inferred(values) if values.depends_on_batches());
+        // A JSON file of one record may be a whole table in one of pandas' layouts.
+        summary.rows > 1 && !summary.columns.iter().any(is_ambiguous)
+    }
+}

@@ -1,0 +1,17 @@
+//! Hive-style partition paths: parses folder names such as `year=2026` into column names and values.
+
+use percent_encoding::percent_decode_str;
+
+/// What Hive writes for null.
+const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
+
+/// Names and values of the folders above a file; null is absent.
+pub(crate) fn folders(path: &str) -> Vec<(&str, Option<String>)> {
+    let folders = path.rsplit_once('/').map_or("", |(folders, _)| folders);
+    let told = folders.split('/').filter_map(|folder| {
+        let (name, value) = folder.split_once('=').filter(|(name, _)| !name.is_empty())?;
+        let text = percent_decode_str(value).decode_utf8_lossy().into_owned();
+        Some((name, (text != NULL).then_some(text)))
+    });
+    told.collect()
+}

@@ -1,0 +1,28 @@
+//! File formats: readers and schema inference for Parquet, CSV, JSON, Avro, Arrow IPC, LIBSVM and Delta Lake tables.
+//!
+//! The readers turn the pinned files of `sheaf-storage` into Arrow batches. This crate does not plan SQL.
+
+pub mod batches;
+pub mod convert;
+pub mod delta;
+pub mod encoding;
+pub mod formats;
+mod hive_paths;
+mod kept;
+pub mod parquet_file;
+pub mod pinned;
+pub mod rowid;
+pub mod schema_tasks;
+pub mod source;
+pub mod table;
+pub mod task_dispatch;
+pub mod text;
+pub mod types;
+pub mod vectors;
+
+// BEGIN TEMPORARY
+pub use sheaf_storage::error;
+pub use sheaf_storage::pin;
+pub use sheaf_storage::read_transform;
+pub use sheaf_storage::stores;
+// END TEMPORARY

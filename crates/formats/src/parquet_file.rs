@@ -1,0 +1,296 @@
+//! Pinned Parquet files: footers, and the columns of row groups as Arrow batches, cast to the types under which
+//! SQL sees them.
+
+mod footer;
+mod footer_task;
+mod summary;
+
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use object_store::OBJECT_STORE_COALESCE_DEFAULT;
+use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelection};
+use parquet::arrow::async_reader::AsyncFileReader;
+use parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
+use parquet::basic::{LogicalType, Type as PhysicalType};
+use parquet::errors::ParquetError;
+use parquet::file::metadata::ParquetMetaData;
+
+use crate::batches::{BATCH_ROWS, cast_strict};
+use crate::error::DataError;
+use crate::pin::{PinnedFile, PinnedObject};
+use crate::stores::Stores;
+use crate::types;
+pub(crate) use footer_task::FooterTask;
+pub use summary::FooterSummary;
+
+/// Most rows of a file, far above any real one: so many files as can be numbered add up to no overflow.
+const MOST_ROWS: u64 = 1 << 48;
+
+/// An open Parquet file with its footer.
+#[derive(Debug, Clone)]
+pub struct ParquetFile {
+    object: PinnedObject,
+    footer: ArrowReaderMetadata,
+    is_retyped: bool,
+}
+
+impl ParquetFile {
+    /// Reads and checks the footer. A truncated or corrupt file is an error here, before any row is read.
+    pub async fn open(stores: &Stores, file: &PinnedFile) -> Result<Self, DataError> {
+        Self::of(file.open(stores)?).await
+    }
+
+    /// As [`ParquetFile::open`], of a file that is open.
+    pub(crate) async fn of(object: PinnedObject) -> Result<Self, DataError> {
+        let pinned = object.file().clone();
+        let file = &pinned;
+        let mut reader = ObjectReader(object.clone());
+        let options = ArrowReaderOptions::new();
+        // The decoder is fed what a stranger wrote: a panic in it is a broken file, not a broken process.
+        let load = std::panic::AssertUnwindSafe(ArrowReaderMetadata::load_async(&mut reader, options)).catch_unwind();
+        let (footer, is_retyped) = match load.await {
+            Ok(footer) => {
+                let footer = footer.map_err(|e| read_error(file, e))?;
+                let fields = footer.schema().fields();
+                let is_twin = |(at, field): (usize, &Arc<Field>)| fields[..at].iter().any(|other| other.name() == field.name());
+                let is_retyped =
+                    fields.iter().any(|field| has_truth_values(field.data_type())) || fields.iter().enumerate().any(is_twin);
+                (as_stored(footer).map_err(|e| read_error(file, e))?, is_retyped)
+            }
+            Err(_) => return Err(corrupt(file, "the footer cannot be decoded")),
+        };
+        let opened = Self { object, footer, is_retyped };
+        opened.check(file)?;
+        Ok(opened)
+    }
+
+    /// Columns of the file.
+    pub fn schema(&self) -> &SchemaRef {
+        self.footer.schema()
+    }
+
+    /// Names of the columns, each of which stands once.
+    pub(crate) fn names(&self) -> Vec<String> {
+        types::numbered(&self.schema().fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>())
+    }
+
+    /// The name of the type under which SQL sees a column.
+    pub fn kind(&self, column: usize) -> String {
+        let (field, stored) = (self.schema().field(column), self.footer.parquet_schema().root_schema().get_fields().get(column));
+        let mark = stored.and_then(|stored| stored.get_basic_info().logical_type_ref());
+        match field.data_type() {
+            DataType::Binary if self.may_be_text(column) => types::UNMARKED.to_owned(),
+            DataType::FixedSizeBinary(16) if mark == Some(&LogicalType::Uuid) => types::UUID.to_owned(),
+            _ => types::name_of(field),
+        }
+    }
+
+    /// Whether some column is read under another name or as another type than the file says.
+    pub(crate) fn is_retyped(&self) -> bool {
+        self.is_retyped
+    }
+
+    /// The footer.
+    pub fn metadata(&self) -> &ParquetMetaData {
+        self.footer.metadata()
+    }
+
+    /// Whether the least and greatest values of a column of bytes are text, as far as the footer has them: they may be cut.
+    fn may_be_text(&self, column: usize) -> bool {
+        let leaves = find_leaves(self.footer.metadata(), column);
+        let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).err().is_none_or(|error| error.error_len().is_none());
+        let chunks = self.footer.metadata().row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
+        let mut known = chunks.filter_map(|chunk| chunk.statistics());
+        known.all(|known| [known.min_bytes_opt(), known.max_bytes_opt()].into_iter().flatten().all(is_text))
+    }
+
+    /// Rows of each row group.
+    pub fn row_groups(&self) -> impl Iterator<Item = u64> {
+        self.footer.metadata().row_groups().iter().map(|g| u64::try_from(g.num_rows()).unwrap_or_default())
+    }
+
+    fn check(&self, file: &PinnedFile) -> Result<(), DataError> {
+        let rows = self.row_groups().try_fold(0u64, u64::checked_add);
+        if rows.is_none_or(|rows| rows > MOST_ROWS) {
+            return Err(corrupt(file, &format!("it claims more than {MOST_ROWS} rows")));
+        }
+        for (i, group) in self.footer.metadata().row_groups().iter().enumerate() {
+            if group.num_rows() < 0 {
+                return Err(corrupt(file, &format!("row group {i} has a negative number of rows")));
+            }
+            for column in group.columns() {
+                let start = column.dictionary_page_offset().unwrap_or(column.data_page_offset()).min(column.data_page_offset());
+                let end = start.checked_add(column.compressed_size());
+                let fits = start >= 0 && column.compressed_size() >= 0 && end.is_some_and(|end| end as u64 <= file.size);
+                if !fits {
+                    return Err(corrupt(file, &format!("row group {i} lies outside the file")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Bytes of columns of a row group: as they are stored, and decompressed.
+    pub fn sizes(&self, group: usize, columns: &[usize]) -> (u64, u64) {
+        let Some(group) = self.footer.metadata().row_groups().get(group) else { return (0, 0) };
+        let (roots, columns): (_, HashSet<&usize>) = (self.footer.parquet_schema(), columns.iter().collect());
+        let leaves = group.columns().iter().enumerate().filter(|(leaf, _)| columns.contains(&roots.get_column_root_idx(*leaf)));
+        let size = |bytes: i64| u64::try_from(bytes).unwrap_or_default();
+        leaves.fold((0, 0), |(stored, plain), (_, leaf)| {
+            (stored + size(leaf.compressed_size()), plain + size(leaf.uncompressed_size()))
+        })
+    }
+
+    /// Returns an upper limit of the bytes that [`ParquetFile::fetch`] holds for a remote file, which include the gaps
+    /// between columns that are fetched in one request.
+    pub fn estimate_fetch_bytes(&self, group: usize, columns: &[usize]) -> u64 {
+        let Some(chunks) = self.metadata().row_groups().get(group).map(|group| group.columns()) else { return 0 };
+        let whole = chunks.iter().fold(0, |bytes, chunk| u64::saturating_add(bytes, chunk.compressed_size().unsigned_abs()));
+        let gaps = columns.len().saturating_sub(1) as u64 * OBJECT_STORE_COALESCE_DEFAULT;
+        whole.min(self.sizes(group, columns).0 + gaps)
+    }
+
+    /// All columns of some rows, numbered in the file, in ascending order; the types are those of the file.
+    pub fn rows(&self, rows: Vec<Range<u64>>) -> Result<BoxStream<'static, Result<RecordBatch, DataError>>, DataError> {
+        let file = self.object.file().clone();
+        let total = self.row_groups().sum::<u64>() as usize;
+        let ranges = rows.into_iter().map(|rows| rows.start as usize..rows.end as usize);
+        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(ObjectReader(self.object.clone()), self.footer.clone())
+            .with_batch_size(BATCH_ROWS)
+            .with_row_selection(RowSelection::from_consecutive_ranges(ranges, total));
+        let rows = builder.build().map_err(|e| read_error(&file, e))?;
+        Ok(rows.map_err(move |e| read_error(&file, e)).boxed())
+    }
+
+    /// Fetches columns of a row group, rows from `rows.start` (a multiple of the batch size) on, and gives a
+    /// reader that decodes them in batches of [`BATCH_ROWS`]. Column indices are those of the file's schema.
+    pub async fn fetch(&self, group: usize, rows: Range<u64>, columns: &[usize]) -> Result<RowGroup, DataError> {
+        let file = self.object.file();
+        let mask = ProjectionMask::roots(self.footer.parquet_schema(), columns.iter().copied());
+        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(ObjectReader(self.object.clone()), self.footer.clone())
+            .with_row_groups(vec![group])
+            .with_projection(mask)
+            .with_batch_size(BATCH_ROWS)
+            .with_offset(rows.start as usize)
+            .with_limit((rows.end - rows.start) as usize);
+        let mut stream = builder.build().map_err(|e| read_error(file, e))?;
+        let reader = stream.next_row_group().await.map_err(|e| read_error(file, e))?;
+        let mut sorted = columns.to_vec();
+        sorted.sort_unstable();
+        let positions = columns.iter().map(|c| sorted.binary_search(c).expect("a wanted column is among the wanted"));
+        Ok(RowGroup { reader, file: file.clone(), positions: positions.collect() })
+    }
+}
+
+/// Returns the leaf columns of a top-level column. Leaves are ordered by their top-level column, so a binary search finds them.
+pub(crate) fn find_leaves(footer: &ParquetMetaData, column: usize) -> Range<usize> {
+    let schema = footer.file_metadata().schema_descr();
+    let first_leaf = |root: usize| {
+        let (mut low, mut high) = (0, schema.num_columns());
+        while low < high {
+            let middle = low.midpoint(high);
+            if schema.get_column_root_idx(middle) < root {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        low
+    };
+    first_leaf(column)..first_leaf(column + 1)
+}
+
+/// The fetched bytes of a row group; iterating decodes, which is work for a blocking thread.
+pub struct RowGroup {
+    reader: Option<ParquetRecordBatchReader>,
+    file: PinnedFile,
+    positions: Vec<usize>,
+}
+
+impl RowGroup {
+    /// The next batch: number of rows and columns in the wanted order, cast to the table's types.
+    pub fn next(&mut self, types: &[DataType]) -> Result<Option<(usize, Vec<ArrayRef>)>, DataError> {
+        let Some(reader) = &mut self.reader else { return Ok(None) };
+        let Some(batch) = reader.next() else { return Ok(None) };
+        let batch = batch.map_err(|e| corrupt(&self.file, &e.to_string()))?;
+        let cast = |(position, to): (&usize, &DataType)| cast_strict(batch.column(*position), to);
+        let columns = self.positions.iter().zip(types).map(cast).collect::<Result<Vec<_>, _>>();
+        Ok(Some((batch.num_rows(), columns.map_err(|e| corrupt(&self.file, &e.strip_backtrace()))?)))
+    }
+}
+
+/// Whether it is what pandas calls categories of truth values: the decoder has no dictionaries of them.
+fn has_truth_values(kind: &DataType) -> bool {
+    matches!(kind, DataType::Dictionary(_, value) if **value == DataType::Boolean)
+}
+
+/// INT96 times are read as microseconds: as nanoseconds, years outside 1677 to 2262 would wrap silently. The cast
+/// to the table's type then says where a value does not fit.
+fn as_stored(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata, ParquetError> {
+    let descriptor = footer.parquet_schema();
+    let is_int96 = |i: usize| {
+        let root = descriptor.root_schema().get_fields().get(i);
+        root.is_some_and(|t| t.is_primitive() && t.get_physical_type() == PhysicalType::INT96)
+    };
+    let field = |(i, field): (usize, &Arc<Field>)| match field.data_type() {
+        DataType::Timestamp(TimeUnit::Nanosecond, zone) if is_int96(i) => {
+            Arc::new(field.as_ref().clone().with_data_type(DataType::Timestamp(TimeUnit::Microsecond, zone.clone())))
+        }
+        kind if has_truth_values(kind) => Arc::new(field.as_ref().clone().with_data_type(DataType::Boolean)),
+        _ => Arc::clone(field),
+    };
+    let schema = footer.schema();
+    let fields: Vec<_> = schema.fields().iter().enumerate().map(field).collect();
+    if fields.iter().zip(schema.fields().iter()).all(|(new, old)| new == old) {
+        return Ok(footer);
+    }
+    let schema = Schema::new_with_metadata(fields, schema.metadata().clone());
+    ArrowReaderMetadata::try_new(Arc::clone(footer.metadata()), ArrowReaderOptions::new().with_schema(Arc::new(schema)))
+}
+
+fn corrupt(file: &PinnedFile, message: &str) -> DataError {
+    DataError::input(&file.location, format!("not a readable Parquet file: {message}"))
+}
+
+/// Errors of the store come back as they were; the rest says that the file is corrupt.
+fn read_error(file: &PinnedFile, error: ParquetError) -> DataError {
+    match error {
+        ParquetError::External(inner) => match inner.downcast::<DataError>() {
+            Ok(own) => *own,
+            Err(other) => corrupt(file, &other.to_string()),
+        },
+        other => corrupt(file, &other.to_string()),
+    }
+}
+
+/// Feeds the Parquet decoder from a pinned file.
+struct ObjectReader(PinnedObject);
+
+fn external(error: DataError) -> ParquetError {
+    ParquetError::External(Box::new(error))
+}
+
+impl AsyncFileReader for ObjectReader {
+    fn get_bytes(&mut self, range: Range<u64>) -> BoxFuture<'_, parquet::errors::Result<Bytes>> {
+        async move { self.0.read(range).await.map_err(external) }.boxed()
+    }
+
+    fn get_byte_ranges(&mut self, ranges: Vec<Range<u64>>) -> BoxFuture<'_, parquet::errors::Result<Vec<Bytes>>> {
+        async move { self.0.read_ranges(&ranges).await.map_err(external) }.boxed()
+    }
+
+    fn get_metadata<'a>(
+        &'a mut self,
+        _options: Option<&'a ArrowReaderOptions>,
+    ) -> BoxFuture<'a, parquet::errors::Result<Arc<ParquetMetaData>>> {
+        async move { footer::load(&self.0).await.map(Arc::new) }.boxed()
+    }
+}

@@ -1,0 +1,70 @@
+//! Reads the footer of a pinned Parquet file, through the process's footer cache.
+//!
+//! The cache holds the encoded bytes, which take about a fifth of the memory of a decoded footer.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parquet::arrow::async_reader::MetadataFetch;
+use parquet::errors::{ParquetError, Result};
+use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
+
+use super::external;
+use crate::pin::PinnedObject;
+use crate::stores::metadata_cache::{ContentKey, EncodedFooter};
+
+/// Bytes read from the end of a file in the hope that the whole footer is among them.
+const FOOTER_GUESS: u64 = 64 << 10;
+
+/// Serves the decoder from bytes that are already in memory where it can, and records the ranges that it asks for.
+struct FooterSource<'a> {
+    object: &'a PinnedObject,
+    available: &'a EncodedFooter,
+    requested: &'a mut EncodedFooter,
+}
+
+impl MetadataFetch for FooterSource<'_> {
+    fn fetch(&mut self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes>> {
+        async move {
+            // A damaged footer can point anywhere. That is a fault of the file, not of the store.
+            let size = self.object.file().size;
+            if range.start > range.end || range.end > size {
+                return Err(ParquetError::EOF(format!("the footer refers to bytes {range:?} of a file of {size} bytes")));
+            }
+            let bytes = match self.available.find(&range) {
+                Some(bytes) => bytes,
+                None => self.object.read(range.clone()).await.map_err(external)?,
+            };
+            self.requested.0.push((range.start, bytes.clone()));
+            Ok(bytes)
+        }
+        .boxed()
+    }
+}
+
+/// Returns the decoded footer, with the offset index if the file has one.
+pub(super) async fn load(object: &PinnedObject) -> Result<ParquetMetaData> {
+    let size = object.file().size;
+    let cache = object.footer_cache().zip(ContentKey::of_files(std::slice::from_ref(object.file())));
+    let available = match cache.and_then(|(cache, key)| cache.get(key)) {
+        Some(cached) => cached,
+        None => {
+            let start = size.saturating_sub(FOOTER_GUESS);
+            Arc::new(EncodedFooter(vec![(start, object.read(start..size).await.map_err(external)?)]))
+        }
+    };
+    let mut requested = EncodedFooter::default();
+    let source = FooterSource { object, available: &available, requested: &mut requested };
+    let reader = ParquetMetaDataReader::new().with_offset_index_policy(PageIndexPolicy::Optional);
+    let footer = reader.load_and_finish(source, size).await?;
+    if let Some((cache, key)) = cache {
+        // A slice would keep all of the guessed range in memory.
+        let copies: Vec<_> = requested.0.iter().map(|(start, bytes)| (*start, Bytes::copy_from_slice(bytes))).collect();
+        let bytes = copies.iter().map(|(_, bytes)| bytes.len()).sum();
+        cache.insert(key, Arc::new(EncodedFooter(copies)), bytes);
+    }
+    Ok(footer)
+}

@@ -1,0 +1,54 @@
+//! The task that reads the footers of some Parquet files and reduces each to the facts that planning needs exactly.
+
+use async_trait::async_trait;
+use futures::StreamExt;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::ParquetFile;
+use super::summary::FooterFacts;
+use crate::error::DataError;
+use crate::pin::{PARALLEL, PinnedFile};
+use crate::schema_tasks::{InputError, SchemaTask};
+use crate::stores::Stores;
+
+/// Reads the footers of consecutive files.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FooterTask(Vec<PinnedFile>);
+
+/// The result for one file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FooterReport {
+    pub(super) facts: FooterFacts,
+    /// Equal for files whose Parquet schemas, including field ids, are equal.
+    pub(super) schema_digest: [u8; 32],
+}
+
+impl FooterTask {
+    /// Divides the files of a table into tasks.
+    pub(super) fn divide(files: &[PinnedFile]) -> Vec<Self> {
+        files.chunks(2 * PARALLEL).map(|files| Self(files.to_vec())).collect()
+    }
+}
+
+#[async_trait]
+impl SchemaTask for FooterTask {
+    const KIND: &'static str = "parquet_footers";
+    type Output = Vec<Result<FooterReport, InputError>>;
+
+    fn location(&self) -> &str {
+        self.0.first().map_or("", |file| &file.location)
+    }
+
+    async fn run(&self, stores: &Stores) -> Result<Self::Output, DataError> {
+        let opens = futures::stream::iter((0..self.0.len()).map(|index| ParquetFile::open(stores, &self.0[index])));
+        let (mut opened, mut reports) = (opens.buffered(PARALLEL), Vec::new());
+        while let Some(file) = opened.next().await {
+            reports.push(InputError::capture(file)?.map(|file| {
+                let schema = format!("{:?} {:?}", file.names(), file.metadata().file_metadata().schema());
+                FooterReport { facts: FooterFacts::of(&file), schema_digest: Sha256::digest(schema).into() }
+            }));
+        }
+        Ok(reports)
+    }
+}

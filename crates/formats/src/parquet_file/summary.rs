@@ -1,0 +1,229 @@
+//! Summarizes the footers of a Parquet table as they are read, so that planning does not hold one footer per file.
+//!
+//! Row counts, null counts, columns and the conditions for pruning are exact. The optimizer's other statistics are
+//! estimates, so they come from an evenly spaced sample of the footers. The sample of a small table has all of them.
+//! Workers read the footers of a table with many files, and the planning process only opens a smaller sample.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt};
+use parquet::file::metadata::ParquetMetaData;
+use serde::{Deserialize, Serialize};
+
+use super::{FooterTask, ParquetFile, find_leaves};
+use crate::error::DataError;
+use crate::pin::{PARALLEL, PinnedFile};
+use crate::schema_tasks::TaskRunner;
+use crate::source::Unit;
+use crate::stores::Stores;
+use crate::stores::metadata_cache::ContentKey;
+use crate::types::{self, ColumnSpec};
+
+/// The memory limit of the sample: about 500 footers of 30 columns and one row group.
+const SAMPLE_BYTES: usize = 16 << 20;
+
+/// The size of the sample when workers read the footers.
+const DISTRIBUTED_SAMPLE_FILES: usize = 32;
+
+/// The most footers that are held as examples of their schemas.
+const MAX_SCHEMA_EXAMPLES: usize = 32;
+
+/// A callback that gets each file and a footer with the file's schema.
+type SchemaVisitor<'a> = &'a mut (dyn FnMut(&PinnedFile, &ParquetFile) -> Result<(), DataError> + Send);
+
+/// The approximate memory of a [`ColumnSpec`] and its strings.
+const COLUMN_SPEC_BYTES: usize = 128;
+
+/// The exact facts about one column, over all files.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ColumnSummary {
+    /// The number of nulls, if every row group records it.
+    pub nulls: Option<u64>,
+    /// Whether the statistics of every row group are safe to prune by.
+    pub has_reliable_statistics: bool,
+}
+
+/// The exact facts about one file.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FooterFacts {
+    row_groups: Vec<u64>,
+    specs: Vec<ColumnSpec>,
+    columns: Vec<ColumnSummary>,
+    is_retyped: bool,
+}
+
+impl FooterFacts {
+    pub(super) fn of(file: &ParquetFile) -> Self {
+        let specs = file.names().into_iter().enumerate().map(|(at, name)| ColumnSpec { name, kind: file.kind(at) }).collect();
+        let columns = file.schema().fields().iter().enumerate().map(|(at, field)| ColumnSummary {
+            nulls: count_nulls(file.metadata(), at),
+            has_reliable_statistics: types::source_type(field.data_type()).is_some()
+                && !has_misleading_statistics(file.metadata(), at),
+        });
+        Self { row_groups: file.row_groups().collect(), specs, columns: columns.collect(), is_retyped: file.is_retyped() }
+    }
+}
+
+/// The summary of a table's footers.
+#[derive(Debug, Default)]
+pub struct FooterSummary {
+    /// A load unit for each row group.
+    pub units: Vec<Unit>,
+    /// The columns of each file. Consecutive files with equal columns share one list.
+    pub file_columns: Vec<Arc<[ColumnSpec]>>,
+    /// Facts by column position. They are only meaningful if all files have the same columns.
+    pub columns: Vec<ColumnSummary>,
+    /// Whether [`ParquetFile::is_retyped`] holds for any file.
+    pub(crate) is_retyped: bool,
+    /// The sampled files in table order, always including the first and the last.
+    sample: Vec<ParquetFile>,
+}
+
+impl FooterSummary {
+    /// Returns the summary from the cache, or reads the footers. A job plans its tables when it is submitted and again
+    /// when it starts.
+    pub(crate) async fn read_cached(stores: &Stores, files: &[PinnedFile]) -> Result<Arc<Self>, DataError> {
+        let key = ContentKey::of_files(files);
+        if let Some(summary) = key.and_then(|key| stores.summary_cache().get(key)?.downcast::<Self>().ok()) {
+            return Ok(summary);
+        }
+        let summary = Arc::new(Self::read_with(stores, files, None).await?);
+        if let Some(key) = key {
+            stores.summary_cache().insert(key, Arc::<Self>::clone(&summary), summary.estimate_bytes());
+        }
+        Ok(summary)
+    }
+
+    /// Reads the footers of all files, and calls `visit` with each file in order. The footer that it gets may be that of
+    /// another file with the same schema, so `visit` must look at nothing but the schema.
+    pub(crate) async fn read(
+        stores: &Stores,
+        files: &[PinnedFile],
+        mut visit: impl FnMut(&PinnedFile, &ParquetFile) -> Result<(), DataError> + Send,
+    ) -> Result<Self, DataError> {
+        Self::read_with(stores, files, Some(&mut visit)).await
+    }
+
+    async fn read_with(stores: &Stores, files: &[PinnedFile], mut visit: Option<SchemaVisitor<'_>>) -> Result<Self, DataError> {
+        let runner = TaskRunner::for_footers(stores, files).await;
+        let mut summary = Self::default();
+        if !runner.is_distributed() {
+            let mut add = |file: &PinnedFile, footer: &ParquetFile| -> Result<(), DataError> {
+                summary.add(FooterFacts::of(footer));
+                visit.as_mut().map_or(Ok(()), |visit| visit(file, footer))
+            };
+            let sample = read_sample(stores, files, &mut add).await?;
+            return Ok(Self { sample, ..summary });
+        }
+        let mut batches = runner.run_all(FooterTask::divide(files));
+        let mut examples: HashMap<[u8; 32], ParquetFile> = HashMap::new();
+        while let Some(batch) = batches.try_next().await? {
+            for report in batch {
+                let (report, file) = (report?, &files[summary.file_columns.len()]);
+                summary.add(report.facts);
+                let Some(visit) = &mut visit else { continue };
+                if examples.len() > MAX_SCHEMA_EXAMPLES {
+                    examples.clear();
+                }
+                let example = match examples.entry(report.schema_digest) {
+                    Entry::Occupied(entry) => entry.into_mut(),
+                    Entry::Vacant(entry) => entry.insert(ParquetFile::open(stores, file).await?),
+                };
+                visit(file, example)?;
+            }
+        }
+        let position = |index: usize| index * (files.len() - 1) / (DISTRIBUTED_SAMPLE_FILES - 1);
+        let sampled: Vec<PinnedFile> = (0..DISTRIBUTED_SAMPLE_FILES).map(|index| files[position(index)].clone()).collect();
+        let mut ignore = |_: &PinnedFile, _: &ParquetFile| -> Result<(), DataError> { Ok(()) };
+        summary.sample = read_sample(stores, &sampled, &mut ignore).await?;
+        Ok(summary)
+    }
+
+    /// Returns the first file.
+    pub fn first(&self) -> Option<&ParquetFile> {
+        self.sample.first()
+    }
+
+    /// Returns the sampled files.
+    pub fn iter(&self) -> std::slice::Iter<'_, ParquetFile> {
+        self.sample.iter()
+    }
+
+    /// Returns the number of rows in all files.
+    pub fn rows(&self) -> u64 {
+        self.units.iter().fold(0, |rows, unit| u64::saturating_add(rows, unit.source_rows))
+    }
+
+    fn add(&mut self, FooterFacts { row_groups, specs, columns, is_retyped }: FooterFacts) {
+        let (index, mut first_row) = (self.file_columns.len() as u32, 0);
+        for (group, rows) in (0..).zip(row_groups) {
+            self.units.push(Unit { file: index, group, first_row, source_rows: rows, rows });
+            first_row += rows;
+        }
+        if index == 0 {
+            self.columns = vec![ColumnSummary { nulls: Some(0), has_reliable_statistics: true }; specs.len()];
+        }
+        for (column, own) in self.columns.iter_mut().zip(columns) {
+            column.nulls = column.nulls.and_then(|nulls| nulls.checked_add(own.nulls?));
+            column.has_reliable_statistics &= own.has_reliable_statistics;
+        }
+        let shared = self.file_columns.last().filter(|previous| previous[..] == specs[..]).cloned();
+        self.file_columns.push(shared.unwrap_or_else(|| specs.into()));
+        self.is_retyped |= is_retyped;
+    }
+
+    fn estimate_bytes(&self) -> usize {
+        let specs: usize = self.file_columns.chunk_by(Arc::ptr_eq).map(|run| run[0].len()).sum();
+        measure_sample(&self.sample)
+            + size_of_val(&self.units[..])
+            + size_of_val(&self.file_columns[..])
+            + specs * COLUMN_SPEC_BYTES
+    }
+}
+
+/// Opens all files, calls `visit` with each in order, and returns an evenly spaced sample within the memory limit.
+async fn read_sample(stores: &Stores, files: &[PinnedFile], visit: SchemaVisitor<'_>) -> Result<Vec<ParquetFile>, DataError> {
+    let opens = futures::stream::iter((0..files.len()).map(|index| ParquetFile::open(stores, &files[index])));
+    let mut opened = opens.buffered(PARALLEL);
+    let (mut sample, mut index, mut stride, mut sample_bytes) = (Vec::new(), 0_usize, 1, 0);
+    while let Some(file) = opened.try_next().await? {
+        visit(&files[index], &file)?;
+        if index + 1 == files.len() {
+            sample.push(file);
+        } else if index.is_multiple_of(stride) {
+            sample_bytes += file.metadata().memory_size();
+            sample.push(file);
+            // Halving the sample keeps it evenly spaced.
+            while sample_bytes > SAMPLE_BYTES && sample.len() > 1 {
+                sample = sample.into_iter().step_by(2).collect();
+                (stride, sample_bytes) = (stride * 2, measure_sample(&sample));
+            }
+        }
+        index += 1;
+    }
+    Ok(sample)
+}
+
+fn measure_sample(sample: &[ParquetFile]) -> usize {
+    sample.iter().map(|file| file.metadata().memory_size()).sum()
+}
+
+/// Returns the nulls of a column in one file, if it is not nested and every row group records them.
+fn count_nulls(footer: &ParquetMetaData, column: usize) -> Option<u64> {
+    let mut leaves = find_leaves(footer, column);
+    let (leaf, None) = (leaves.next()?, leaves.next()) else { return None };
+    footer
+        .row_groups()
+        .iter()
+        .try_fold(0u64, |nulls, group| nulls.checked_add(group.column(leaf).statistics()?.null_count_opt()?))
+}
+
+/// Returns whether a row group has bounds in the deprecated format, whose order is undefined, or has no null count, which
+/// DataFusion treats as zero.
+fn has_misleading_statistics(footer: &ParquetMetaData, column: usize) -> bool {
+    let leaves = find_leaves(footer, column);
+    let mut chunks = footer.row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
+    chunks.any(|chunk| chunk.statistics().is_some_and(|s| s.is_min_max_deprecated() || s.null_count_opt().is_none()))
+}

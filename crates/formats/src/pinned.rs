@@ -1,0 +1,240 @@
+//! Pins that travel in a plan. The path of a scanned file starts with its size, time and tag when it was pinned, and
+//! the store of such paths reads that content or fails: wherever a plan is taken, no other bytes get into it.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use chrono::DateTime;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{
+    Attributes, CopyOptions, Error, GetOptions, GetRange, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+};
+use url::Position;
+
+use crate::delta;
+use crate::error::DataError;
+use crate::pin::{PinnedFile, PinnedObject};
+use crate::read_transform::{Packing, from_hex};
+use crate::stores::{Stores, locate, root};
+use crate::text;
+
+/// What stands before the scheme of a store whose files are pinned.
+const PINNED: &str = "pinned-";
+
+/// True for the scheme of a store of pinned files.
+pub fn is_scheme(scheme: &str) -> bool {
+    scheme.starts_with(PINNED)
+}
+
+/// The store of pinned files behind a URL of [`url`]; `None` where the plain store is not there.
+pub fn store(stores: &Stores, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
+    let root = format!("{}/", url[..Position::BeforePath].strip_prefix(PINNED)?);
+    let inner = stores.by_url(&url::Url::parse(&root).ok()?)?;
+    Some(Arc::new(PinnedStore { inner, root, meter: stores.meter() }))
+}
+
+/// URL of the store of a pinned file.
+pub fn url(file: &PinnedFile) -> std::result::Result<ObjectStoreUrl, DataError> {
+    let root = root(&file.location).unwrap_or_else(|| "file://".to_owned());
+    ObjectStoreUrl::parse(format!("{PINNED}{root}/")).map_err(|e| DataError::internal(&file.location, e))
+}
+
+/// The location of a file that a query engine knows by a path in a store of pinned ones.
+pub fn location(store: &ObjectStoreUrl, path: &Path) -> String {
+    locate(store.as_str().trim_start_matches(PINNED), &Path::from_iter(path.parts().skip(1)))
+}
+
+/// What a query engine knows a pinned file by: the path holds the pin.
+pub fn meta(stores: &Stores, file: &PinnedFile) -> std::result::Result<ObjectMeta, DataError> {
+    let (_, path) = stores.resolve(&file.location)?;
+    let location = Path::parse(format!("{}/{path}", pin(file))).map_err(|e| DataError::internal(&file.location, e))?;
+    let last_modified = DateTime::from_timestamp_nanos(file.modified_ns);
+    Ok(ObjectMeta { location, last_modified, size: file.size, e_tag: file.etag.clone(), version: None })
+}
+
+/// `SIZE.TIME.TAG`, the tag in hexadecimal after a `t`; `n` where there is none. How the file is packed stands behind another
+/// point, if it is.
+fn pin(file: &PinnedFile) -> String {
+    let hex = |tag: &String| tag.bytes().map(|b| format!("{b:02x}")).collect::<String>();
+    let tag = file.etag.as_ref().map_or_else(|| "n".to_owned(), |tag| format!("t{}", hex(tag)));
+    let packing = file.packing.as_ref().map_or_else(String::new, |packing| format!(".{packing}"));
+    format!("{}.{}.{tag}{packing}", file.size, file.modified_ns)
+}
+
+/// Text about a plan with a file's pin taken out, for people.
+pub fn without_pin(text: &str, file: &PinnedFile) -> String {
+    text.replace(&format!("{}/", pin(file)), "/")
+}
+
+/// Returns whether the file behind a pinned path is converted as it is read, so that it cannot be read by range.
+pub(crate) fn is_converted(path: &Path) -> bool {
+    path.as_ref().split_once('/').and_then(|(pin, _)| parse_pin(pin)).is_some_and(|file| file.packing.is_some())
+}
+
+/// Reads a pin; the location stays empty.
+fn parse_pin(text: &str) -> Option<PinnedFile> {
+    let (size, rest) = text.split_once('.')?;
+    let (time, rest) = rest.split_once('.')?;
+    let (tag, packing) = match rest.split_once('.') {
+        Some((tag, packing)) => (tag, Some(packing.parse().ok()?)),
+        None => (rest, None),
+    };
+    let etag = match tag.strip_prefix('t') {
+        None if tag == "n" => None,
+        None => return None,
+        Some(hex) => Some(from_hex(hex)?),
+    };
+    let (size, modified_ns) = (size.parse().ok()?, time.parse().ok()?);
+    Some(PinnedFile { path: String::new(), location: String::new(), size, etag, modified_ns, packing })
+}
+
+/// Reads pinned files by paths that hold the pin; there is nothing else in it.
+#[derive(Debug)]
+struct PinnedStore {
+    inner: Arc<dyn ObjectStore>,
+    /// `file:///`, or `s3://BUCKET/` and its like.
+    root: String,
+    meter: Arc<AtomicU64>,
+}
+
+impl fmt::Display for PinnedStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "pinned {}", self.inner)
+    }
+}
+
+impl PinnedStore {
+    fn open(&self, location: &Path) -> Result<PinnedObject> {
+        let unpinned = || Error::NotFound { path: location.to_string(), source: "the path holds no pin".into() };
+        let (pin, path) = location.as_ref().split_once('/').ok_or_else(unpinned)?;
+        let file = parse_pin(pin).ok_or_else(unpinned)?;
+        let path = Path::parse(path).map_err(|source| Error::InvalidPath { source })?;
+        let file = PinnedFile { location: locate(&self.root, &path), ..file };
+        Ok(file.open_in(Arc::clone(&self.inner), path, Arc::clone(&self.meter)))
+    }
+}
+
+/// An error of a pinned file as stores have them; the text of a changed input stays as it is.
+fn store_error(error: DataError) -> Error {
+    let changed = match &error {
+        DataError::InputChanged { file } => Some(file.clone()),
+        _ => None,
+    };
+    match (error, changed) {
+        (DataError::Store { source, .. }, _) => source,
+        (error, Some(path)) => Error::Precondition { path, source: Box::new(error) },
+        (error, None) => Error::Generic { store: "pinned", source: Box::new(error) },
+    }
+}
+
+fn read_only(operation: &str) -> Error {
+    Error::NotSupported { source: format!("pinned files are only read: {operation}").into() }
+}
+
+fn bounds(range: Option<&GetRange>, size: u64) -> Range<u64> {
+    match range {
+        None => 0..size,
+        Some(GetRange::Bounded(range)) => range.start.min(size)..range.end.min(size),
+        Some(GetRange::Offset(from)) => (*from).min(size)..size,
+        Some(GetRange::Suffix(last)) => size.saturating_sub(*last)..size,
+    }
+}
+
+#[async_trait]
+impl ObjectStore for PinnedStore {
+    async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
+        let object = self.open(location)?;
+        let file = object.file();
+        let last_modified = DateTime::from_timestamp_nanos(file.modified_ns);
+        let (size, e_tag) = (file.size, file.etag.clone());
+        let meta = ObjectMeta { location: location.clone(), last_modified, size, e_tag, version: None };
+        let range = if options.head { 0..0 } else { bounds(options.range.as_ref(), size) };
+        let bytes = match &file.packing {
+            // Nobody knows where a part of its text stands.
+            Some(_) if options.range.is_some() => return Err(read_only("a range of packed text")),
+            Some(Packing { rewritten: Some(how), .. }) if !options.head => delta::rewritten(&object, how),
+            Some(packing) if !options.head => text::text(&object, packing),
+            _ => object.pieces(range.clone()),
+        };
+        let payload = GetResultPayload::Stream(bytes.map_err(store_error).boxed());
+        Ok(GetResult { payload, meta, range, attributes: Attributes::default() })
+    }
+
+    async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
+        self.open(location)?.read_ranges(ranges).await.map_err(store_error)
+    }
+
+    async fn put_opts(&self, _: &Path, _: PutPayload, _: PutOptions) -> Result<PutResult> {
+        Err(read_only("put"))
+    }
+
+    async fn put_multipart_opts(&self, _: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
+        Err(read_only("put"))
+    }
+
+    fn delete_stream(&self, _: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        stream::once(async { Err(read_only("delete")) }).boxed()
+    }
+
+    fn list(&self, _: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        stream::once(async { Err(read_only("list")) }).boxed()
+    }
+
+    async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {
+        Err(read_only("list"))
+    }
+
+    async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
+        Err(read_only("copy"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    fn file(etag: Option<&str>, modified_ns: i64) -> PinnedFile {
+        PinnedFile {
+            path: String::new(),
+            location: String::new(),
+            size: 17,
+            etag: etag.map(str::to_owned),
+            modified_ns,
+            packing: None,
+        }
+    }
+
+    #[test]
+    fn pins_round_trip() {
+        for file in [file(None, 5), file(Some("W/\"a b/c\""), -7), file(Some(""), 0), file(Some("é"), i64::MAX)] {
+            let text = pin(&file);
+            assert!(Path::parse(&text).is_ok() && !text.contains('/'), "{text}");
+            assert_eq!(parse_pin(&text).unwrap(), file);
+        }
+        let packed = PinnedFile { packing: Some("gzip+windows-1252+2".parse().unwrap()), ..file(None, 3) };
+        assert_eq!(parse_pin(&pin(&packed)).unwrap(), packed);
+        for bad in ["1.2.n.tar", "", "1", "1.2", "1.2.x", "1.2.t0", "1.2.tzz", "x.2.n", "1.2.3.n"] {
+            assert_eq!(parse_pin(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn ranges_stay_inside_the_file() {
+        let of = |range| bounds(Some(&range), 10);
+        assert_eq!(bounds(None, 10), 0..10);
+        assert_eq!(of(GetRange::Bounded(2..5)), 2..5);
+        assert_eq!(of(GetRange::Bounded(8..50)), 8..10);
+        assert_eq!(of(GetRange::Offset(12)), 10..10);
+        assert_eq!(of(GetRange::Suffix(3)), 7..10);
+        assert_eq!(of(GetRange::Suffix(30)), 0..10);
+    }
+}

@@ -1,0 +1,57 @@
+//! Pins the files of a table. An object store's listing already has sizes and ETags, which saves a HEAD request per file.
+//!
+//! Reads compare a pin with the response's headers, and the data fingerprint hashes it, so a pin from a listing must equal
+//! the one from a HEAD request. Stores format listings differently, so the first and last files are checked both ways. If
+//! either differs, every file is pinned by its own request.
+
+use std::collections::HashMap;
+
+use futures::{StreamExt, TryStreamExt};
+use object_store::ObjectMeta;
+
+use crate::error::DataError;
+use crate::pin::{PARALLEL, PinnedFile};
+use crate::stores::Stores;
+
+/// The metadata of listed objects, by canonical location.
+pub type ListedObjects = HashMap<String, ObjectMeta>;
+
+/// Pins files, each given as a location and a path below the table's root.
+pub async fn pin(stores: &Stores, files: Vec<(String, String)>, listed: &ListedObjects) -> Result<Vec<PinnedFile>, DataError> {
+    let from_listing: Vec<Option<PinnedFile>> =
+        files.iter().map(|(location, path)| pin_from_listing(location, path, listed.get(location)?)).collect();
+    let known: Vec<&PinnedFile> = from_listing.iter().flatten().collect();
+    let [first, _, .., last] = known[..] else { return pin_by_request(stores, files).await };
+    let probes = vec![(first.location.clone(), first.path.clone()), (last.location.clone(), last.path.clone())];
+    let probed = pin_by_request(stores, probes).await?;
+    if probed[0] != *first || probed[1] != *last {
+        return pin_by_request(stores, files).await;
+    }
+    // A Delta log can name files outside the folder, and files that were written after the listing.
+    let unlisted = files.into_iter().zip(&from_listing).filter(|(_, pinned)| pinned.is_none()).map(|(file, _)| file).collect();
+    let mut requested = pin_by_request(stores, unlisted).await?.into_iter();
+    Ok(from_listing.into_iter().filter_map(|pinned| pinned.or_else(|| requested.next())).collect())
+}
+
+async fn pin_by_request(stores: &Stores, files: Vec<(String, String)>) -> Result<Vec<PinnedFile>, DataError> {
+    let pins = futures::stream::iter(files.into_iter().map(|(location, path)| {
+        let stores = stores.clone();
+        async move { PinnedFile::pin(&stores, &location, path).await }
+    }));
+    pins.buffered(PARALLEL).try_collect().await
+}
+
+/// Converts a listing's entry to the form of HTTP headers. Returns `None` if it has no ETag.
+fn pin_from_listing(location: &str, path: &str, meta: &ObjectMeta) -> Option<PinnedFile> {
+    let etag = meta.e_tag.as_ref().filter(|etag| !etag.is_empty())?;
+    Some(PinnedFile {
+        path: path.to_owned(),
+        location: location.to_owned(),
+        size: meta.size,
+        // Azure lists ETags without their quotes.
+        etag: Some(if etag.ends_with('"') { etag.clone() } else { format!("\"{etag}\"") }),
+        // The Last-Modified header has no fraction of a second.
+        modified_ns: meta.last_modified.timestamp().checked_mul(1_000_000_000)?,
+        packing: None,
+    })
+}

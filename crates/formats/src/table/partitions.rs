@@ -1,0 +1,221 @@
+//! Columns that stand in paths: `region=north/year=2026/part-0.parquet`, as Hive, Spark and pandas leave them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema};
+use datafusion::common::{DataFusionError, ScalarValue};
+use sheaf_job::{JobError, Table};
+
+use crate::hive_paths::folders;
+use crate::types::{self, ColumnSpec};
+
+/// Columns of a table that its files do not hold, and their values in each file.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Partitions {
+    /// The columns, the outermost folder's first.
+    pub columns: Vec<ColumnSpec>,
+    /// A value each, by file.
+    pub values: Vec<Vec<ScalarValue>>,
+}
+
+impl Partitions {
+    /// The values of some columns in paths below the table's root: null where a path has no such folder, as pyarrow has it.
+    pub fn of<'p>(paths: impl Iterator<Item = &'p str>, columns: Vec<ColumnSpec>) -> Self {
+        let mut out = Self { columns, values: Vec::new() };
+        let fields = out.fields();
+        for own in paths.filter(|_| !fields.is_empty()).map(folders) {
+            out.values.push(fields.iter().map(|field| value(text_of(&own, field.name()), field.data_type())).collect());
+        }
+        out
+    }
+
+    /// The values, a row for each file.
+    pub fn batch(&self) -> Result<RecordBatch, DataFusionError> {
+        let column = |at: usize| ScalarValue::iter_to_array(self.values.iter().map(|values| values[at].clone()));
+        let columns = (0..self.columns.len()).map(column).collect::<Result<Vec<_>, _>>()?;
+        Ok(RecordBatch::try_new(Arc::new(Schema::new(self.fields())), columns)?)
+    }
+
+    /// Columns that are said beside the files, with a text for each file; null is absent.
+    pub fn stated(columns: Vec<(ColumnSpec, Vec<Option<String>>)>) -> Self {
+        let mut out = Self { columns: Vec::new(), values: Vec::new() };
+        for (column, texts) in columns {
+            let kind = types::parse(&column.kind).unwrap_or(DataType::Utf8);
+            out.values.resize(texts.len(), Vec::new());
+            for (values, text) in out.values.iter_mut().zip(texts) {
+                // An empty text is null, as the protocol has it.
+                values.push(value(text.as_deref().filter(|text| !text.is_empty()), &kind));
+            }
+            out.columns.push(column);
+        }
+        out
+    }
+
+    /// The texts that [`Partitions::stated`] makes these of, by file.
+    pub(crate) fn texts(&self) -> Vec<Vec<Option<String>>> {
+        let text = |value: &ScalarValue| match value.cast_to(&DataType::Utf8) {
+            Ok(ScalarValue::Utf8(text)) => text,
+            _ => None,
+        };
+        self.values.iter().map(|values| values.iter().map(text).collect()).collect()
+    }
+
+    /// Whether paths say nothing.
+    pub fn is_empty(&self) -> bool {
+        self.columns.is_empty()
+    }
+
+    /// The columns as Arrow has them.
+    pub fn fields(&self) -> Vec<FieldRef> {
+        let field = |column: &ColumnSpec| Field::new(&column.name, types::parse(&column.kind).unwrap_or(DataType::Utf8), true);
+        self.columns.iter().map(field).map(Arc::new).collect()
+    }
+}
+
+/// What deserves attention, by column.
+type Warnings = BTreeMap<String, String>;
+
+/// The columns of all paths, united by name. Each has the type that the job declares, else that of a model's training where all
+/// values can be read so, else that of its values.
+pub fn columns(paths: &[&str], table: &Table, at: &str) -> Result<(Vec<ColumnSpec>, Warnings), JobError> {
+    let told: Vec<_> = paths.iter().copied().map(folders).collect();
+    let (mut columns, mut warnings) = (Vec::<ColumnSpec>::new(), Warnings::new());
+    for &(name, _) in told.iter().flatten() {
+        if columns.iter().any(|column| column.name == name) {
+            continue;
+        }
+        let texts: Vec<Option<&str>> = told.iter().map(|own| text_of(own, name)).collect();
+        let wanted = crate::text::wanted(table, at)?;
+        let (declared, known) = (wanted.declared.get(name).cloned(), wanted.known.get(name).cloned());
+        if let Some(to) = &declared
+            && let Some(text) = misfit(&texts, to)
+        {
+            let message = format!("the folder `{name}={text}` is not of the type {}", types::name(to));
+            return Err(JobError::at(format!("{at}.schema.{name}"), message).hint("declare utf8, or rename the folder"));
+        }
+        let given = declared.or_else(|| known.filter(|to| misfit(&texts, to).is_none()));
+        let (to, mut warning) = given.map_or_else(|| infer_type(name, &texts), |to| (to, None));
+        columns.push(ColumnSpec { name: name.to_owned(), kind: types::name(&to) });
+        let lacking = told.iter().filter(|own| own.iter().all(|(other, _)| *other != name)).count();
+        if lacking > 0 {
+            let nulls = format!("{lacking} of {} files lie in no folder `{name}=…`: the column is null there", paths.len());
+            warning = Some(warning.map_or_else(|| nulls.clone(), |first| format!("{nulls}; {first}")));
+        }
+        warnings.extend(warning.map(|warning| (name.to_owned(), warning)));
+    }
+    Ok((columns, warnings))
+}
+
+/// A table as its files see it: they need not hold what is declared of paths, and read it so if they do.
+pub fn of_files(table: &Table, in_paths: &[ColumnSpec]) -> Table {
+    let mut table = table.clone();
+    for column in in_paths {
+        table.types.extend(table.schema.remove_entry(&column.name));
+    }
+    table
+}
+
+/// The first text that is no value of a type.
+fn misfit<'t>(texts: &[Option<&'t str>], to: &DataType) -> Option<&'t str> {
+    texts.iter().flatten().copied().find(|text| ScalarValue::from(*text).cast_to(to).is_err())
+}
+
+/// The value of the outermost folder of a name.
+fn text_of<'f>(folders: &'f [(&str, Option<String>)], name: &str) -> Option<&'f str> {
+    folders.iter().find(|(own, _)| *own == name)?.1.as_deref()
+}
+
+/// Infers the type of a partition column. It is text where two folder names would become the same number. The warning says
+/// so, or that a value that looks like a code loses its leading zeros.
+fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) {
+    /// Months, days and days of the year are padded to fewer digits than this; postal codes and account numbers have more.
+    const CODE_DIGITS: usize = 4;
+    let inferred = kind(texts);
+    if inferred != DataType::Int64 {
+        return (inferred, None);
+    }
+    let mut spellings = BTreeMap::new();
+    for &text in texts.iter().flatten() {
+        let first = *spellings.entry(text.parse::<i64>().ok()).or_insert(text);
+        if first != text {
+            let warning = format!(
+                "column `{name}` is text, because the folders `{name}={first}` and `{name}={text}` would be the same number; \
+                 to merge them, declare `schema: {{{name}: int64}}` for the table"
+            );
+            return (DataType::Utf8, Some(warning));
+        }
+    }
+    let code = texts.iter().flatten().find(|text| text.len() >= CODE_DIGITS && text.starts_with('0'));
+    let warning = code.map(|text| {
+        format!(
+            "the folder `{name}={text}` is read as a number, without its leading zeros; to keep them, declare \
+             `schema: {{{name}: utf8}}` for the table"
+        )
+    });
+    (inferred, warning)
+}
+
+/// Whole numbers and dates where all are, else text: as Spark has it, `month=01` is a number.
+fn kind(texts: &[Option<&str>]) -> DataType {
+    let all = |fits: fn(&str) -> bool| texts.iter().flatten().next().is_some() && texts.iter().flatten().all(|text| fits(text));
+    if all(|text| text.parse::<i64>().is_ok() && !text.starts_with('+')) {
+        DataType::Int64
+    } else if all(|text| text.len() == 10 && chrono::NaiveDate::parse_from_str(text, "%Y-%m-%d").is_ok()) {
+        DataType::Date32
+    } else {
+        DataType::Utf8
+    }
+}
+
+fn value(text: Option<&str>, kind: &DataType) -> ScalarValue {
+    let text = ScalarValue::Utf8(text.map(str::to_owned));
+    // Every text was seen to fit.
+    text.cast_to(kind).unwrap_or(text)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    fn found(paths: &[&str], held: &[&str]) -> Partitions {
+        let (mut all, _) = columns(paths, &Table::default(), "t").unwrap();
+        all.retain(|column| !held.contains(&column.name.as_str()));
+        Partitions::of(paths.iter().copied(), all)
+    }
+
+    #[test]
+    fn folders_are_typed_columns() {
+        let paths =
+            ["y=2025/m=01/c=S%C3%BCd/d=2026-01-31/a.parquet", "y=2026/m=12/c=__HIVE_DEFAULT_PARTITION__/d=2026-02-01/a.parquet"];
+        let found = found(&paths, &["d"]);
+        let kinds: Vec<(&str, &str)> = found.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
+        assert_eq!(kinds, [("y", "int64"), ("m", "int64"), ("c", "utf8")]);
+        let first = [ScalarValue::Int64(Some(2025)), ScalarValue::Int64(Some(1)), ScalarValue::Utf8(Some("Süd".into()))];
+        assert_eq!(found.values[0], first);
+        assert_eq!(found.values[1].last().unwrap(), &ScalarValue::Utf8(None));
+    }
+
+    #[test]
+    fn a_file_above_the_folders_has_no_value() {
+        let found = found(&["old.csv", "y=1/b.csv", "y=1/z=a/c.csv"], &[]);
+        let texts = found.texts();
+        assert_eq!(texts, [[None, None], [Some("1".into()), None], [Some("1".into()), Some("a".into())]]);
+    }
+
+    #[test]
+    fn folders_that_disagree_are_united_by_name() {
+        let text = |text: &str| Some(text.to_owned());
+        assert_eq!(found(&["y=1/a", "z=2/a"], &[]).texts(), [[text("1"), None], [None, text("2")]]);
+        assert_eq!(found(&["y=1/z=2/a", "z=3/y=4/a"], &[]).texts(), [[text("1"), text("2")], [text("4"), text("3")]]);
+    }
+
+    #[test]
+    fn other_folders_are_none() {
+        for paths in [&["x/a.parquet"][..], &[], &["=1/a", "=2/a"]] {
+            assert!(found(paths, &[]).is_empty(), "{paths:?}");
+        }
+    }
+}

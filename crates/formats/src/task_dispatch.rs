@@ -1,0 +1,35 @@
+//! Dispatch of schema inference tasks on a worker: decodes a task by its kind and runs it.
+
+use bytes::Bytes;
+
+use crate::error::DataError;
+use crate::formats::RowPass;
+use crate::parquet_file::FooterTask;
+use crate::schema_tasks::{FilePass, FileTask, InputError, RangeTask, SchemaTask};
+use crate::stores::Stores;
+use crate::text::{CsvPass, SniffTask, TypeCheckTask, WidthTask};
+
+/// Runs a task from the coordinator and returns the encoded result. Files are read through `stores`, so the worker's own
+/// allow list applies.
+///
+/// # Errors
+/// This worker could not run the task. An error in the data is part of the result instead.
+pub async fn execute(stores: &Stores, kind: &str, task: &[u8]) -> Result<Bytes, DataError> {
+    match kind {
+        SniffTask::KIND => execute_as::<SniffTask>(stores, task).await,
+        WidthTask::KIND => execute_as::<WidthTask>(stores, task).await,
+        CsvPass::FILE_KIND => execute_as::<FileTask<CsvPass>>(stores, task).await,
+        CsvPass::RANGE_KIND => execute_as::<RangeTask<CsvPass>>(stores, task).await,
+        TypeCheckTask::KIND => execute_as::<TypeCheckTask>(stores, task).await,
+        RowPass::FILE_KIND => execute_as::<FileTask<RowPass>>(stores, task).await,
+        RowPass::RANGE_KIND => execute_as::<RangeTask<RowPass>>(stores, task).await,
+        FooterTask::KIND => execute_as::<FooterTask>(stores, task).await,
+        _ => Err(DataError::internal("schema inference", format!("unknown task `{kind}`"))),
+    }
+}
+
+async fn execute_as<T: SchemaTask>(stores: &Stores, task: &[u8]) -> Result<Bytes, DataError> {
+    let task: T = serde_json::from_slice(task).map_err(|error| DataError::internal("schema inference", error))?;
+    let result = InputError::capture(task.run(stores).await)?;
+    postcard::to_stdvec(&result).map(Bytes::from).map_err(|error| DataError::internal(task.location(), error))
+}

@@ -1,0 +1,393 @@
+//! A pass over text whose records can be told apart without reading their fields: blocks of it are read side by side. What they
+//! have in common does not depend on where one ends and the next begins.
+
+use std::ops::Range;
+
+use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::error::ArrowError;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use rayon::prelude::*;
+use serde::{Deserialize, Serialize};
+use sheaf_job::CsvOptions;
+use tokio::sync::mpsc::Receiver;
+
+use super::{BOM, Guess, decoder, packing, value};
+use crate::error::DataError;
+use crate::pin::PinnedFile;
+use crate::schema_tasks::read_tail;
+use crate::stores::Stores;
+
+/// Bytes of a block at least, but for the last one.
+const BLOCK: usize = 2 << 20;
+
+/// Bytes without the end of a record from which on lines are taken to be none.
+const LONGEST: usize = 16 << 20;
+
+/// What records have in common.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Common {
+    pub(super) rows: u64,
+    /// By column.
+    pub(super) guesses: Vec<Guess>,
+    pub(super) nulls: Vec<u64>,
+    /// True where some value holds a line break.
+    pub(super) multiline: bool,
+    /// Rows without a value.
+    pub(super) empty: u64,
+}
+
+/// Rows of a batch that hold nothing but separators.
+pub(super) fn empty_rows(batch: &RecordBatch) -> u64 {
+    let columns = batch.columns();
+    if columns.iter().any(|column| column.null_count() == 0) {
+        return 0;
+    }
+    (0..batch.num_rows()).filter(|row| columns.iter().all(|column| column.is_null(*row))).count() as u64
+}
+
+impl Common {
+    pub(super) fn of_nothing(columns: usize) -> Self {
+        Self { rows: 0, guesses: vec![Guess::default(); columns], nulls: vec![0; columns], multiline: false, empty: 0 }
+    }
+
+    fn see(&mut self, batch: Option<RecordBatch>, options: &CsvOptions) {
+        let Some(batch) = batch else { return };
+        self.rows += batch.num_rows() as u64;
+        self.empty += empty_rows(&batch);
+        for ((guess, nulls), column) in self.guesses.iter_mut().zip(&mut self.nulls).zip(batch.columns()) {
+            self.multiline |= column.as_string::<i32>().values().contains(&b'\n');
+            let column = value::nulls(column, &options.null);
+            guess.see_all(column.as_string(), options);
+            *nulls += column.null_count() as u64;
+        }
+    }
+
+    /// Takes in what comes behind.
+    pub(super) fn merge(&mut self, next: Self) {
+        self.rows += next.rows;
+        self.multiline |= next.multiline;
+        self.empty += next.empty;
+        self.guesses.iter_mut().zip(next.guesses).for_each(|(guess, next)| guess.merge(next));
+        self.nulls.iter_mut().zip(next.nulls).for_each(|(nulls, next)| *nulls += next);
+    }
+}
+
+/// What all records of a file have in common; nothing where quotes stand as they should not, or something is wrong with a record:
+/// who reads the file from its beginning to its end knows where.
+pub(super) async fn survey(
+    stores: &Stores,
+    file: &PinnedFile,
+    options: &CsvOptions,
+    names: &[String],
+    threads: usize,
+) -> Result<Option<Common>, DataError> {
+    let text = packing::text(&file.open(stores)?, &file.packing.clone().unwrap_or_default());
+    let span = TextSpan { text, is_first: true, is_last: true };
+    Ok(read_blocks(span, file, options, names, threads).await?.map(|(common, _)| common))
+}
+
+/// Reads the records that end within a range of a plain file, and returns their bytes and their summary. The range must begin
+/// and end where the reads of [`survey`] do, so that both decode the same blocks.
+pub(super) async fn survey_range(
+    stores: &Stores,
+    file: &PinnedFile,
+    options: &CsvOptions,
+    names: &[String],
+    range: Range<u64>,
+) -> Result<Option<(Range<u64>, Common)>, DataError> {
+    let object = file.open(stores)?;
+    let find_start = |window: &[u8]| guess_record_start(window, options);
+    let Some(tail) = read_tail(&object, range.start, &find_start).await? else { return Ok(None) };
+    let start = range.start - tail.len() as u64;
+    let text = stream::iter((!tail.is_empty()).then_some(Ok(tail))).chain(object.pieces(range.clone())).boxed();
+    let span = TextSpan { text, is_first: range.start == 0, is_last: range.end == file.size };
+    let read = read_blocks(span, file, options, names, 1).await?;
+    Ok(read.map(|(common, unread)| (start..range.end - unread as u64, common)))
+}
+
+/// Guesses the position after the last complete record in a window from the middle of a file. The window's first line break
+/// either ends a record or is within a quoted field. The wrong assumption usually leads to a misplaced quote.
+fn guess_record_start(window: &[u8], options: &CsvOptions) -> Option<usize> {
+    let from = memchr::memchr(b'\n', window)? + 1;
+    let find_end = |inside: bool| Quotes { inside, ..Quotes::new(options) }.last_end(&window[from..]).ok().flatten();
+    find_end(false).or_else(|| find_end(true)).map(|end| from + end + 1)
+}
+
+/// Text that begins with a record, and whether it includes the start and the end of its file.
+struct TextSpan {
+    text: BoxStream<'static, Result<Bytes, DataError>>,
+    is_first: bool,
+    is_last: bool,
+}
+
+/// Decodes `threads` blocks at a time. Returns their summary, and the number of bytes that are left for the next span.
+async fn read_blocks(
+    TextSpan { text, is_first, is_last }: TextSpan,
+    file: &PinnedFile,
+    options: &CsvOptions,
+    names: &[String],
+    threads: usize,
+) -> Result<Option<(Common, usize)>, DataError> {
+    let mut pieces = ahead(text, threads, is_first);
+    let mut quotes = Quotes::new(options);
+    let mut common = Common::of_nothing(names.len());
+    // Pieces behind the last record that ended, and their bytes.
+    let (mut rest, mut size) = (Vec::new(), 0);
+    let (mut blocks, mut begun, mut ended) = (Vec::new(), !is_first, false);
+    let runaway = |text: String| {
+        let message = format!(
+            "a quote opens before `{text}`, and nothing closes it where a field ends: it would swallow the rows behind it"
+        );
+        let remedy = "close it, or, if quotes are signs like others in this file, write `quote: \"\\u0001\"` in `csv`";
+        DataError::input(&file.location, format!("{message}; {remedy}"))
+    };
+    while !ended {
+        match pieces.recv().await.transpose()? {
+            None if !is_last => ended = true,
+            None => {
+                (ended, size) = (true, 0);
+                if let Some(text) = quotes.left_open().filter(|_| options.lenient) {
+                    return Err(runaway(text));
+                }
+                blocks.push(std::mem::take(&mut rest));
+            }
+            Some(piece) => match quotes.last_end(&piece) {
+                Err(Odd::Runaway(text)) if options.lenient => return Err(runaway(text)),
+                Err(_) => return Ok(None),
+                Ok(Some(end)) if size + end >= BLOCK => {
+                    let next = piece.slice(end + 1..);
+                    rest.push(piece.slice(..=end));
+                    size = next.len();
+                    blocks.push(std::mem::replace(&mut rest, vec![next]));
+                }
+                Ok(None) if size > LONGEST => return Ok(None),
+                Ok(_) => {
+                    size += piece.len();
+                    rest.push(piece);
+                }
+            },
+        }
+        if !ended && blocks.len() < threads {
+            continue;
+        }
+        let read = |(at, block): (usize, &Vec<Bytes>)| records(block, options, names, !begun && at == 0);
+        let Ok(found) = blocks.par_iter().enumerate().map(read).collect::<Result<Vec<_>, _>>() else { return Ok(None) };
+        found.into_iter().for_each(|found| common.merge(found));
+        begun = true;
+        blocks.clear();
+    }
+    Ok(Some((common, size)))
+}
+
+/// Reads so many pieces before they are asked for, without the mark that Windows programs put before text.
+fn ahead(
+    mut pieces: BoxStream<'static, Result<Bytes, DataError>>,
+    count: usize,
+    mut is_first: bool,
+) -> Receiver<Result<Bytes, DataError>> {
+    let (send, receive) = tokio::sync::mpsc::channel(count);
+    tokio::spawn(async move {
+        while let Some(mut piece) = pieces.next().await {
+            if let Ok(piece) = &mut piece
+                && std::mem::take(&mut is_first)
+                && piece.starts_with(BOM)
+            {
+                *piece = piece.slice(BOM.len()..);
+            }
+            // Nobody wants it where something was found that ends the pass.
+            if send.send(piece).await.is_err() {
+                break;
+            }
+        }
+    });
+    receive
+}
+
+/// Which line ends are ends of records, in text on its way.
+struct Quotes {
+    quote: u8,
+    delimiter: u8,
+    /// A backslash may belong to the quote behind it.
+    escape: u8,
+    inside: bool,
+    /// A quote within a field was the last byte so far: the next one says whether the field ends.
+    open: bool,
+    before: u8,
+    /// Where the field that we are in began, if in this piece.
+    began: Option<usize>,
+    /// How it begins, if in an earlier one, and whether it has run over a line end since.
+    text: Vec<u8>,
+    runs: bool,
+}
+
+/// A quote that neither begins a field nor ends it.
+enum Odd {
+    Quote,
+    /// The field has run over a line end by then, so that another quote was meant to end it: how it begins.
+    Runaway(String),
+}
+
+/// Bytes of a field that are shown.
+const SHOWN: usize = 40;
+
+impl Quotes {
+    fn new(options: &CsvOptions) -> Self {
+        let byte = |given: Option<char>, usual: u8| given.map_or(usual, |given| given as u8);
+        let (quote, delimiter) = (byte(options.quote, b'"'), byte(options.delimiter, b','));
+        Self {
+            quote,
+            delimiter,
+            escape: byte(options.escape, b'\\'),
+            inside: false,
+            open: false,
+            before: b'\n',
+            began: None,
+            text: Vec::new(),
+            runs: false,
+        }
+    }
+
+    fn is_edge(&self, byte: u8) -> bool {
+        byte == self.delimiter || matches!(byte, b'\n' | b'\r')
+    }
+
+    /// How the text of the field that we are in begins, if it has run over a line end.
+    fn runaway(&self, piece: &[u8], to: usize) -> Option<String> {
+        let from = self.began.unwrap_or(0);
+        let text = if self.began.is_some() { &piece[from..to] } else { &self.text[..] };
+        let runs = self.runs || memchr::memchr(b'\n', &piece[from..to]).is_some();
+        let line = text.split(|byte| matches!(byte, b'\n' | b'\r')).next().unwrap_or_default();
+        runs.then(|| String::from_utf8_lossy(&line[..line.len().min(SHOWN)]).into_owned())
+    }
+
+    /// At the end of the text: how the field that is still open begins, if it has run over a line end.
+    fn left_open(&self) -> Option<String> {
+        if self.inside && !self.open { self.runaway(&[], 0) } else { None }
+    }
+
+    /// What a quote in the middle of a field means.
+    fn odd(&self, piece: &[u8], at: usize, next: u8) -> Odd {
+        let blank = next == b' ' || next == b'\t';
+        self.runaway(piece, at).filter(|_| !blank).map_or(Odd::Quote, Odd::Runaway)
+    }
+
+    /// Place of the last line end in the next piece that ends a record.
+    fn last_end(&mut self, piece: &[u8]) -> Result<Option<usize>, Odd> {
+        let (mut at, mut end) = (0, None);
+        if let (true, Some(&first)) = (self.open, piece.first()) {
+            self.open = false;
+            match first == self.quote {
+                true => at = 1,
+                false if self.is_edge(first) => self.inside = false,
+                false => return Err(self.odd(piece, 0, first)),
+            }
+        }
+        loop {
+            let next = memchr::memchr(self.quote, &piece[at..]).map(|next| at + next);
+            if !self.inside {
+                let plain = &piece[at..next.unwrap_or(piece.len())];
+                end = memchr::memrchr(b'\n', plain).map(|found| at + found).or(end);
+            }
+            let Some(next) = next else { break };
+            let before = next.checked_sub(1).map_or(self.before, |before| piece[before]);
+            at = next + 1;
+            match (self.inside, piece.get(at)) {
+                (false, _) if self.is_edge(before) => (self.inside, self.began, self.runs) = (true, Some(at), false),
+                (false, _) => return Err(Odd::Quote),
+                (true, _) if before == self.escape => return Err(Odd::Quote),
+                (true, None) => self.open = true,
+                (true, Some(&next)) if next == self.quote => at += 1,
+                (true, Some(&next)) if self.is_edge(next) => (self.inside, self.began) = (false, None),
+                (true, Some(&other)) => return Err(self.odd(piece, next, other)),
+            }
+        }
+        if self.inside {
+            let from = self.began.take();
+            self.runs |= memchr::memchr(b'\n', &piece[from.unwrap_or(0)..]).is_some();
+            if let Some(from) = from {
+                self.text = piece[from..piece.len().min(from + SHOWN)].to_vec();
+            }
+        }
+        self.before = piece.last().copied().unwrap_or(self.before);
+        Ok(end)
+    }
+}
+
+/// Reads a block; the first one of a file may begin with a header.
+fn records(block: &[Bytes], options: &CsvOptions, names: &[String], is_first: bool) -> Result<Common, ArrowError> {
+    let mut decoder = decoder(names, options, is_first && options.header);
+    let mut common = Common::of_nothing(names.len());
+    for piece in block {
+        let mut text = &piece[..];
+        while !text.is_empty() {
+            text = &text[decoder.decode(text)?..];
+            if decoder.capacity() == 0 {
+                common.see(decoder.flush()?, options);
+            }
+        }
+    }
+    // The last record may lack its line's end, which an empty buffer stands for.
+    decoder.decode(&[])?;
+    common.see(decoder.flush()?, options);
+    Ok(common)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    fn last_end(text: &str, cut: usize) -> Option<Option<usize>> {
+        let mut quotes = Quotes::new(&CsvOptions::default());
+        let (first, second) = text.as_bytes().split_at(cut);
+        let first = quotes.last_end(first).ok()?;
+        let second = quotes.last_end(second).ok()?.map(|end| cut + end);
+        Some(second.or(first))
+    }
+
+    #[test]
+    fn ends_of_records_are_found_wherever_text_is_cut() {
+        for (text, expected) in [
+            ("a,b\n1,2\n3", Some(Some(7))),
+            ("\"a\",\"b\"\n\"x\ny\",\"\"\n\"z\n", Some(Some(16))),
+            ("\"he said \"\"no\"\"\"\n1", Some(Some(16))),
+            ("\"\",\"\"\"\"\r\n", Some(Some(8))),
+            ("no end", Some(None)),
+            // Who reads the fields knows what these mean.
+            ("5\" pipe\n", None),
+            ("a, \"b\"\n", None),
+            ("\"he said \\\"no\\\"\"\n", None),
+            ("\"a\"b\n", None),
+        ] {
+            for cut in 0..=text.len() {
+                assert_eq!(last_end(text, cut), expected, "{text:?} cut at {cut}");
+            }
+        }
+    }
+
+    /// Every way to cut text into blocks gives what the whole gives.
+    #[test]
+    fn blocks_are_the_whole() {
+        let text = "id,x,note\n1,1.5,\"a\nb\"\n\n2,,\n3,-2.25,c\r\n4,NA,\"d,\"\"e\"\"\"";
+        let (options, names) =
+            (CsvOptions { header: true, lenient: true, ..CsvOptions::default() }, ["id", "x", "note"].map(str::to_owned));
+        let read = |pieces: &[&str], is_first| {
+            let pieces: Vec<Bytes> = pieces.iter().map(|piece| Bytes::copy_from_slice(piece.as_bytes())).collect();
+            records(&pieces, &options, &names, is_first).unwrap()
+        };
+        let whole = read(&[text], true);
+        assert_eq!((whole.rows, &whole.nulls[..], whole.multiline, whole.empty), (4, &[0, 1, 1][..], true, 0));
+        assert_eq!(read(&["id,x,note\n,,\n1,,\n,,"], true).empty, 2);
+        for cut in 0..=text.len() {
+            let Some(Some(end)) = Quotes::new(&options).last_end(&text.as_bytes()[..cut]).ok() else { continue };
+            let (first, rest) = text.split_at(end + 1);
+            let mut parts = read(&[&first[..first.len() / 2], &first[first.len() / 2..]], true);
+            parts.merge(read(&[rest], false));
+            assert_eq!((parts.rows, &parts.nulls, parts.multiline), (whole.rows, &whole.nulls, whole.multiline), "cut at {end}");
+            let types = |common: &Common| common.guesses.iter().map(|guess| guess.data_type(&options)).collect::<Vec<_>>();
+            assert_eq!(types(&parts), types(&whole));
+        }
+    }
+}

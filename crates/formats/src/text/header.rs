@@ -1,0 +1,132 @@
+//! Column names from the first record of delimited text. Empty and repeated names are replaced by unique ones.
+
+use std::collections::{HashMap, HashSet};
+
+use arrow::csv::reader::Format;
+use serde::{Deserialize, Serialize};
+use sheaf_job::CsvOptions;
+
+use super::packing::HEAD;
+use super::{MAX_COLUMNS, layout, unreadable};
+
+/// The most renamed columns that get a warning of their own.
+const MAX_RENAME_WARNINGS: usize = 10;
+
+/// The header of a file.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(super) struct Names {
+    pub(super) names: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// Whether a name goes over several lines.
+    pub(super) multiline: bool,
+}
+
+/// Reads the header from the first bytes of a file, of which there are at most [`HEAD`].
+pub(super) fn names(head: &[u8], options: &CsvOptions) -> Result<Names, String> {
+    let delimiter = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
+    check_width(head, options, delimiter)?;
+    let mut format = Format::default()
+        .with_delimiter(delimiter)
+        .with_quote(options.quote.map_or(b'"', |quote| quote as u8))
+        .with_header(options.header);
+    if let Some(escape) = options.escape {
+        format = format.with_escape(escape as u8);
+    }
+    if let Some(comment) = options.comment {
+        format = format.with_comment(comment as u8);
+    }
+    let records = if options.header { 0 } else { 1 };
+    let (schema, _) = format.infer_schema(std::io::Cursor::new(head), Some(records)).map_err(|e| unreadable(&e))?;
+    let multiline = schema.fields().iter().any(|f| f.name().contains('\n'));
+    let given: Vec<_> = schema.fields().iter().map(|f| f.name().trim().to_owned()).collect();
+    if given.is_empty() {
+        return Err("the file is empty".to_owned());
+    }
+    let nameless = given.iter().filter(|name| name.is_empty()).count();
+    if nameless > 1 && 2 * nameless >= given.len() && !(options.lenient && layout::is_row(head, options, delimiter)) {
+        let first = given.iter().position(String::is_empty).map_or(1, |at| at + 1);
+        return Err(format!(
+            "column {first} has no name; if the names stand some lines below, write `skip: LINES` in `csv`, or --skip LINES"
+        ));
+    }
+    let mut warnings: Vec<String> =
+        (options.header && options.lenient).then(|| row_as_names(&given)).flatten().into_iter().collect();
+    if let ([name], true) = (&given[..], options.lenient) {
+        warnings.extend(layout::alone(head, head.len() == HEAD, options, name));
+    }
+    let names = make_unique(&given, options.lenient)?;
+    warnings.extend(describe_renames(&given, &names));
+    Ok(Names { names, warnings, multiline })
+}
+
+/// Rejects a first record with too many fields, and a header that does not end within `head`.
+fn check_width(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result<(), String> {
+    let mut reader = layout::reader(head, options, delimiter);
+    let mut record = csv::ByteRecord::new();
+    reader.read_byte_record(&mut record).map_err(|error| format!("not readable as delimited text: {error}"))?;
+    let remedy = "check the delimiter, the quotes and the line endings, or split the table";
+    if record.len() > MAX_COLUMNS {
+        return Err(format!("the first line has more than {MAX_COLUMNS} columns, which is the limit; {remedy}"));
+    }
+    if options.header && reader.position().byte() >= HEAD as u64 {
+        return Err(format!("the header is longer than {} MiB, which is the limit; {remedy}", HEAD >> 20));
+    }
+    Ok(())
+}
+
+/// Replaces an empty name by `column_N` and a repeated one by `NAME_N`, with the lowest `N` that gives an unused name.
+fn make_unique(given: &[String], lenient: bool) -> Result<Vec<String>, String> {
+    let mut taken: HashSet<String> = given.iter().cloned().collect();
+    // The next suffix to try for each name that has occurred. No suffix is tried twice, which keeps the time linear.
+    let mut suffixes: HashMap<&str, usize> = HashMap::new();
+    let mut names = Vec::with_capacity(given.len());
+    for (number, name) in (1_usize..).zip(given) {
+        let is_repeated = suffixes.contains_key(name.as_str());
+        let suffix = suffixes.entry(name).or_insert(if name.is_empty() { 1 } else { 2 });
+        let stem = match name.as_str() {
+            "" if !lenient => return Err(format!("column {number} has no name")),
+            "" => {
+                *suffix = number.max(*suffix);
+                "column"
+            }
+            _ if !is_repeated => {
+                names.push(name.clone());
+                continue;
+            }
+            _ if !lenient => return Err(format!("column `{name}` stands twice in the header")),
+            _ => name.as_str(),
+        };
+        names.push(loop {
+            let candidate = format!("{stem}_{suffix}");
+            *suffix += 1;
+            if taken.insert(candidate.clone()) {
+                break candidate;
+            }
+        });
+    }
+    Ok(names)
+}
+
+/// Returns a warning for each of the first renamed columns, and one for all the others.
+fn describe_renames(given: &[String], names: &[String]) -> Vec<String> {
+    let mut renamed = (1_usize..).zip(given.iter().zip(names)).filter(|(_, (old, new))| old != new);
+    let describe = |(number, (old, new)): (usize, (&String, &String))| match old.is_empty() {
+        true => format!("column {number} has no name: it is `{new}` here"),
+        false => format!("column `{old}` stands twice: the one in place {number} is `{new}` here"),
+    };
+    let mut warnings: Vec<String> = renamed.by_ref().take(MAX_RENAME_WARNINGS).map(describe).collect();
+    let more = renamed.count();
+    if more > 0 {
+        warnings.push(format!("columns with empty or repeated names are renamed in the same way in {more} more places"));
+    }
+    warnings
+}
+
+/// Returns a warning if a file seems to start with a data row, not a header: most names are numbers other than years.
+fn row_as_names(names: &[String]) -> Option<String> {
+    let is_number = |name: &&String| name.parse::<f64>().is_ok_and(f64::is_finite);
+    let numbers: Vec<&String> = names.iter().filter(is_number).collect();
+    let fraction = numbers.iter().find(|name| name.contains(['.', '-']))?;
+    let told = format!("the first line was taken for the names of the columns, and one is `{fraction}`");
+    (2 * numbers.len() > names.len()).then(|| format!("{told}; if it is a row, write `header: false` in `csv`, or --no-header"))
+}

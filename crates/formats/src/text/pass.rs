@@ -1,0 +1,181 @@
+//! The tasks that read the records of delimited files: type inference, and the check of declared types.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, AsArray};
+use async_trait::async_trait;
+use rayon::prelude::*;
+use serde::{Deserialize, Serialize};
+use sheaf_job::CsvOptions;
+
+use super::blocks::{self, Common};
+use super::{Text, Typed, layout, value};
+use crate::error::DataError;
+use crate::pin::PinnedFile;
+use crate::schema_tasks::{FilePass, InputError, RangeSummary, SchemaTask, TaskRunner};
+use crate::stores::Stores;
+use crate::types::{self, ColumnSpec};
+
+/// The most blocks of one file that a worker decodes at the same time. Its other tasks need memory and cores too.
+const MAX_WORKER_BLOCKS: usize = 4;
+
+/// Infers the types of a table's columns.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct CsvPass {
+    options: CsvOptions,
+    /// The number of columns, which a range cannot read from the header. It is 0 if no file is split.
+    columns: usize,
+    /// The number of blocks of a whole file that are decoded at the same time.
+    parallel_blocks: usize,
+}
+
+/// The summary of a file or a range.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CsvSummary {
+    /// Empty for a range that is not the first.
+    pub(super) header: CsvHeader,
+    /// `None` if the file escapes quotes with backslashes and must be read again with that option. An error here is reported
+    /// only if the header matches the table's.
+    pub(super) records: Result<Option<Common>, InputError>,
+}
+
+/// The findings from the start of a file.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct CsvHeader {
+    pub(super) names: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// Whether a name contains a line break.
+    pub(super) multiline: bool,
+    /// The warning about a first row that contradicts its partition folder.
+    pub(super) folder_warning: Option<String>,
+}
+
+impl CsvHeader {
+    fn of(text: &Text) -> Self {
+        let compare = || layout::beside_folder(&text.pending, &text.options, &text.names, &text.file.path);
+        let folder_warning = text.options.lenient.then(compare).flatten();
+        Self { names: text.names.clone(), warnings: text.warnings.clone(), multiline: text.multiline, folder_warning }
+    }
+}
+
+impl CsvPass {
+    /// Prepares a pass over these files.
+    pub(super) async fn new(runner: &TaskRunner, files: &[PinnedFile], options: &CsvOptions) -> Result<Self, DataError> {
+        let is_split = files.iter().any(|file| runner.would_split(file));
+        let columns = match files.first() {
+            Some(first) if is_split => runner.run(WidthTask { file: first.clone(), options: options.clone() }).await?,
+            _ => 0,
+        };
+        let parallel_blocks = if runner.is_distributed() { MAX_WORKER_BLOCKS } else { rayon::current_num_threads().max(2) };
+        Ok(Self { options: options.clone(), columns, parallel_blocks })
+    }
+
+    /// Reads the records in parallel blocks, or one after the other if the quoting is irregular or there is an error.
+    async fn read_records(&self, stores: &Stores, mut text: Text) -> Result<Option<Common>, DataError> {
+        let options = &self.options;
+        if let Some(common) = blocks::survey(stores, &text.file, options, &text.names, self.parallel_blocks).await? {
+            return Ok(Some(common));
+        }
+        let mut common = Common::of_nothing(text.names.len());
+        loop {
+            let read = text.next().await;
+            if text.escapes {
+                return Ok(None);
+            }
+            let Some(batch) = read? else { break };
+            common.rows += batch.num_rows() as u64;
+            common.empty += blocks::empty_rows(&batch);
+            let columns = (&mut common.guesses, &mut common.nulls, batch.columns()).into_par_iter();
+            columns.for_each(|(guess, nulls, column)| {
+                let column = value::nulls(column, &options.null);
+                guess.see_all(column.as_string(), options);
+                *nulls += column.null_count() as u64;
+            });
+        }
+        common.multiline = text.multiline;
+        Ok(Some(common))
+    }
+}
+
+#[async_trait]
+impl FilePass for CsvPass {
+    const FILE_KIND: &'static str = "csv_file";
+    const RANGE_KIND: &'static str = "csv_range";
+    type Summary = CsvSummary;
+
+    async fn read_file(&self, stores: &Stores, file: &PinnedFile) -> Result<CsvSummary, DataError> {
+        let text = Text::open(stores, file, &self.options).await?;
+        let header = CsvHeader::of(&text);
+        Ok(CsvSummary { header, records: InputError::capture(self.read_records(stores, text).await)? })
+    }
+
+    fn can_split(&self, _: &PinnedFile) -> bool {
+        self.columns > 0
+    }
+
+    async fn read_range(
+        &self,
+        stores: &Stores,
+        file: &PinnedFile,
+        range: Range<u64>,
+    ) -> Result<Option<RangeSummary<CsvSummary>>, DataError> {
+        let header = match range.start {
+            0 => CsvHeader::of(&Text::open(stores, file, &self.options).await?),
+            _ => CsvHeader::default(),
+        };
+        let names: Vec<String> = (0..self.columns).map(|column| column.to_string()).collect();
+        let read = blocks::survey_range(stores, file, &self.options, &names, range).await?;
+        Ok(read.map(|(bytes, common)| RangeSummary { bytes, summary: CsvSummary { header, records: Ok(Some(common)) } }))
+    }
+
+    fn merge(&self, mut summary: CsvSummary, next: CsvSummary) -> Option<CsvSummary> {
+        summary.records.as_mut().ok()?.as_mut()?.merge(next.records.ok()??);
+        Some(summary)
+    }
+}
+
+/// Counts the columns in the header of a file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct WidthTask {
+    file: PinnedFile,
+    options: CsvOptions,
+}
+
+#[async_trait]
+impl SchemaTask for WidthTask {
+    const KIND: &'static str = "csv_width";
+    type Output = usize;
+
+    fn location(&self) -> &str {
+        &self.file.location
+    }
+
+    async fn run(&self, stores: &Stores) -> Result<usize, DataError> {
+        Ok(Text::open(stores, &self.file, &self.options).await?.names.len())
+    }
+}
+
+/// Converts all values of a file to the table's types, and fails with the position of the first one that does not fit.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TypeCheckTask {
+    pub(super) file: PinnedFile,
+    pub(super) options: CsvOptions,
+    pub(super) columns: Arc<Vec<ColumnSpec>>,
+}
+
+#[async_trait]
+impl SchemaTask for TypeCheckTask {
+    const KIND: &'static str = "csv_types";
+    type Output = ();
+
+    fn location(&self) -> &str {
+        &self.file.location
+    }
+
+    async fn run(&self, stores: &Stores) -> Result<(), DataError> {
+        let mut rows = Typed::open(stores, &self.file, &self.options, types::schema(&self.columns)).await?;
+        while rows.next().await?.is_some() {}
+        Ok(())
+    }
+}

@@ -1,0 +1,288 @@
+//! Column types: which ones a table may have, which ones prepared rows have, and their names in documents.
+//! A source type that nothing here can read is *opaque*: it may stand in a file as long as no query touches it.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use serde::{Deserialize, Serialize};
+
+/// Zone name of every timestamp.
+pub const UTC: &str = "UTC";
+
+/// Key in the metadata of a field that nothing here can read, with the name of its type.
+pub const OPAQUE: &str = "opaque";
+
+/// Name of the type of text in Parquet files that do not mark it as such, as those of Impala and Hive: it has to be read as bytes.
+pub const UNMARKED: &str = "unmarked_utf8";
+
+/// Name of the type of keys of 16 bytes that are written `8-4-4-4-12`, and are text here.
+pub const UUID: &str = "uuid";
+
+/// Name of the type of times of day, which are text here.
+pub(crate) const CLOCK: &str = "time";
+
+/// Name of the type of vectors as Spark's ML saves them, which are lists of numbers here.
+pub const VECTOR: &str = "vector";
+
+/// Numbers that a vector is taken to have where nothing is known but its type.
+const VECTOR_NUMBERS: u64 = 512;
+
+/// A named column and the name of its type.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnSpec {
+    /// Column name.
+    pub name: String,
+    /// Type name as [`name`] writes it.
+    #[serde(rename = "type")]
+    pub kind: String,
+}
+
+/// Timestamps as features have them: nanoseconds since 1970 in UTC.
+pub fn timestamp_utc() -> DataType {
+    DataType::Timestamp(TimeUnit::Nanosecond, Some(UTC.into()))
+}
+
+/// Type under which SQL sees a column of a file; `None` for types that are not supported.
+pub(crate) fn source_type(data_type: &DataType) -> Option<DataType> {
+    use DataType as T;
+    Some(match data_type {
+        // The decoder has no dictionaries of these.
+        T::Dictionary(_, value) if matches!(**value, T::Decimal128(_, _)) => return None,
+        T::Dictionary(_, value) => return source_type(value),
+        T::Float16 => T::Float32,
+        T::Utf8 | T::LargeUtf8 | T::Utf8View => T::Utf8,
+        T::Timestamp(unit, Some(_)) => T::Timestamp(*unit, Some(UTC.into())),
+        T::Decimal32(p, s) | T::Decimal64(p, s) => T::Decimal128(*p, *s),
+        T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) => list(match item.data_type() {
+            T::Float16 | T::Float32 => T::Float32,
+            T::Float64 => T::Float64,
+            whole if whole.is_integer() && *whole != T::UInt64 => T::Int64,
+            _ => return None,
+        }),
+        t if simple(t) => t.clone(),
+        _ => return None,
+    })
+}
+
+/// The type of lists of numbers.
+fn list(item: DataType) -> DataType {
+    DataType::List(Arc::new(Field::new_list_field(item, true)))
+}
+
+/// How Spark's ML saves vectors: those of type 0 have the places of their numbers in `indices`, the others all numbers.
+pub fn spark_vector() -> DataType {
+    let field = |name: &str, kind: DataType| Field::new(name, kind, true);
+    let (indices, values) = (list(DataType::Int32), list(DataType::Float64));
+    let fields = [("type", DataType::Int8), ("size", DataType::Int32), ("indices", indices), ("values", values)];
+    DataType::Struct(fields.into_iter().map(|(name, kind)| field(name, kind)).collect())
+}
+
+fn is_spark_vector(kind: &DataType) -> bool {
+    let (DataType::Struct(found), DataType::Struct(known)) = (kind, spark_vector()) else { return false };
+    let same = |(a, b): (&Arc<Field>, &Arc<Field>)| match (a.data_type(), b.data_type()) {
+        (DataType::List(a), DataType::List(b)) => a.data_type() == b.data_type(),
+        (a, b) => a == b,
+    };
+    found.len() == known.len() && found.iter().zip(&known).all(|(a, b)| a.name() == b.name() && same((a, b)))
+}
+
+/// Name of the type under which SQL sees a field of a file.
+pub fn name_of(field: &Field) -> String {
+    let says = |key: &str, what: &str| field.metadata().get(key).is_some_and(|said| said == what);
+    match field.data_type() {
+        DataType::Time32(_) | DataType::Time64(_) => CLOCK.to_owned(),
+        DataType::FixedSizeBinary(16) if says("logicalType", "uuid") || says("ARROW:extension:name", "arrow.uuid") => {
+            UUID.to_owned()
+        }
+        stored if is_spark_vector(stored) => VECTOR.to_owned(),
+        stored => name(&source_type(stored).unwrap_or_else(|| stored.clone())),
+    }
+}
+
+/// Names that stand twice get the next free number: `a`, `a_2`.
+pub(crate) fn numbered(given: &[String]) -> Vec<String> {
+    let mut taken: HashSet<String> = given.iter().cloned().collect();
+    // The last number that was tried for each name. No number is tried twice, which keeps the time linear.
+    let mut numbers: HashMap<&str, usize> = HashMap::new();
+    let mut names = Vec::with_capacity(given.len());
+    for name in given {
+        let number = numbers.entry(name).or_default();
+        names.push(loop {
+            *number += 1;
+            if *number == 1 {
+                break name.clone();
+            }
+            let candidate = format!("{name}_{number}");
+            if taken.insert(candidate.clone()) {
+                break candidate;
+            }
+        });
+    }
+    names
+}
+
+/// The number of columns from which on a table counts as wide. DataFusion plans a projection in time quadratic in its width, so
+/// the columns of such a table are planned in `sheaf_sql::sql::bundles`.
+pub const WIDE_COLUMNS: usize = 256;
+
+/// Returns the position of each column by its name, for callers that look up many. `Schema::index_of` searches linearly.
+pub fn index_by_name(schema: &Schema) -> HashMap<&str, usize> {
+    // Reversed, so that the first of several columns with one name wins.
+    schema.fields().iter().enumerate().rev().map(|(at, field)| (field.name().as_str(), at)).collect()
+}
+
+/// Type of a prepared column for the type that an expression gave; `None` where it is not supported.
+pub fn prepared_type(data_type: &DataType) -> Option<DataType> {
+    use DataType as T;
+    match source_type(data_type)? {
+        T::Timestamp(TimeUnit::Nanosecond, _) => Some(timestamp_utc()),
+        // Every year from 1 to 9999, and what other programs read.
+        T::Timestamp(_, _) => Some(T::Timestamp(TimeUnit::Microsecond, Some(UTC.into()))),
+        other => Some(other),
+    }
+}
+
+fn simple(data_type: &DataType) -> bool {
+    use DataType as T;
+    data_type.is_integer()
+        || matches!(data_type, T::Boolean | T::Float32 | T::Float64 | T::Date32 | T::Timestamp(_, _) | T::Decimal128(_, _))
+}
+
+/// Numbers that a column holds in each row, which count in the size of a shard.
+pub fn numbers(data_type: &DataType) -> u64 {
+    match data_type {
+        DataType::Utf8 => 0,
+        DataType::List(_) => VECTOR_NUMBERS,
+        _ => 1,
+    }
+}
+
+/// Name of a type in documents and messages. Opaque types have names that [`parse`] does not know.
+pub fn name(data_type: &DataType) -> String {
+    use DataType as T;
+    match data_type {
+        T::Boolean => "bool".into(),
+        T::Date32 => "date".into(),
+        T::Timestamp(TimeUnit::Nanosecond, Some(_)) => "timestamp".into(),
+        T::Timestamp(unit, zone) => {
+            format!("timestamp_{}{}", unit_name(*unit), if zone.is_some() { "_utc" } else { "" })
+        }
+        T::Decimal128(precision, scale) => format!("decimal({precision},{scale})"),
+        T::List(item) if source_type(data_type).is_some() => format!("list({})", name(item.data_type())),
+        other => other.to_string().to_ascii_lowercase(),
+    }
+}
+
+/// Type of a name that [`name`] wrote, and the usual spellings of job files.
+pub fn parse(name: &str) -> Option<DataType> {
+    use DataType as T;
+    Some(match name.trim().to_ascii_lowercase().as_str() {
+        "bool" | "boolean" => T::Boolean,
+        "int8" => T::Int8,
+        "int16" => T::Int16,
+        "int32" => T::Int32,
+        "int64" | "int" | "integer" => T::Int64,
+        "uint8" => T::UInt8,
+        "uint16" => T::UInt16,
+        "uint32" => T::UInt32,
+        "uint64" => T::UInt64,
+        "float32" => T::Float32,
+        "float64" | "float" | "double" => T::Float64,
+        "utf8" | "text" | "string" | UNMARKED | UUID | CLOCK => T::Utf8,
+        "date" | "date32" => T::Date32,
+        "timestamp" => timestamp_utc(),
+        "list(int64)" => list(T::Int64),
+        "list(float32)" => list(T::Float32),
+        "list(float64)" | VECTOR => list(T::Float64),
+        other => return parse_decimal(other).or_else(|| parse_timestamp(other)),
+    })
+}
+
+/// Names that a job file may use for a declared column, for messages.
+pub const DECLARABLE: &str =
+    "bool, int8 … int64, uint8 … uint64, float32, float64, utf8, date, timestamp, decimal(precision,scale), vector";
+
+fn parse_decimal(name: &str) -> Option<DataType> {
+    let (precision, scale) = name.strip_prefix("decimal(")?.strip_suffix(')')?.split_once(',')?;
+    let (precision, scale) = (precision.trim().parse::<u8>().ok()?, scale.trim().parse::<i8>().ok()?);
+    let fits = (1..=38).contains(&precision) && (0..=precision as i8).contains(&scale);
+    fits.then_some(DataType::Decimal128(precision, scale))
+}
+
+fn parse_timestamp(name: &str) -> Option<DataType> {
+    let rest = name.strip_prefix("timestamp_")?;
+    let (unit, zone) = match rest.strip_suffix("_utc") {
+        Some(unit) => (unit, Some(UTC.into())),
+        None => (rest, None),
+    };
+    let unit = [TimeUnit::Second, TimeUnit::Millisecond, TimeUnit::Microsecond, TimeUnit::Nanosecond]
+        .into_iter()
+        .find(|u| unit_name(*u) == unit)?;
+    Some(DataType::Timestamp(unit, zone))
+}
+
+fn unit_name(unit: TimeUnit) -> &'static str {
+    match unit {
+        TimeUnit::Second => "s",
+        TimeUnit::Millisecond => "ms",
+        TimeUnit::Microsecond => "us",
+        TimeUnit::Nanosecond => "ns",
+    }
+}
+
+/// Arrow schema of columns; every column is nullable, an opaque one has the type null.
+pub fn schema(columns: &[ColumnSpec]) -> SchemaRef {
+    let field = |c: &ColumnSpec| match parse(&c.kind) {
+        Some(kind) => Field::new(&c.name, kind, true),
+        None => Field::new(&c.name, DataType::Null, true).with_metadata([(OPAQUE.to_owned(), c.kind.clone())].into()),
+    };
+    Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn names_round_trip() {
+        let zones = [None, Some(UTC.into())];
+        let units = [TimeUnit::Second, TimeUnit::Millisecond, TimeUnit::Microsecond, TimeUnit::Nanosecond];
+        let timestamps = units.into_iter().flat_map(|u| zones.clone().map(|z| DataType::Timestamp(u, z)));
+        let others = [DataType::Boolean, DataType::Int8, DataType::UInt64, DataType::Float32, DataType::Float64];
+        let more = [
+            list(DataType::Int64),
+            list(DataType::Float32),
+            list(DataType::Float64),
+            DataType::Utf8,
+            DataType::Date32,
+            DataType::Decimal128(20, 4),
+        ];
+        for data_type in timestamps.chain(others).chain(more) {
+            assert_eq!(parse(&name(&data_type)).unwrap(), data_type);
+        }
+    }
+
+    #[test]
+    fn unsupported_types_have_no_source_type_and_no_parse() {
+        for data_type in [DataType::Binary, DataType::Time64(TimeUnit::Nanosecond), DataType::Decimal256(50, 2)] {
+            assert_eq!(source_type(&data_type), None);
+            assert_eq!(parse(&name(&data_type)), None);
+        }
+        assert_eq!(parse("decimal(39,2)"), None);
+    }
+
+    #[test]
+    fn twins_are_numbered() {
+        let names = ["a", "b", "a", "a_2", "a"].map(str::to_owned);
+        assert_eq!(numbered(&names), ["a", "b", "a_3", "a_2", "a_4"]);
+    }
+
+    #[test]
+    fn text_and_zones_become_one_type() {
+        assert_eq!(source_type(&DataType::LargeUtf8), Some(DataType::Utf8));
+        let berlin = DataType::Timestamp(TimeUnit::Microsecond, Some("Europe/Berlin".into()));
+        assert_eq!(prepared_type(&berlin), parse("timestamp_us_utc"));
+    }
+}

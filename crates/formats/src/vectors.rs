@@ -1,0 +1,108 @@
+//! Vectors as Spark's ML saves them, and as texts have them: as lists of all their numbers.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, Float64Builder, ListArray, ListBuilder, StringArray, StructArray};
+use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::datatypes::{Field, Float64Type, Int8Type, Int32Type};
+use arrow::error::ArrowError;
+
+/// Most numbers of a vector: sparse ones may say that they have billions.
+const MOST: usize = 65_536;
+
+/// Type of vectors that have the places of their numbers.
+const SPARSE: i8 = 0;
+
+/// The numbers of each vector, zeros among them; the message says what is wrong.
+pub fn dense(vectors: &StructArray) -> Result<ArrayRef, String> {
+    let part = |name: &str| vectors.column_by_name(name).ok_or_else(|| format!("a vector has no `{name}`"));
+    let (kinds, sizes) = (part("type")?.as_primitive::<Int8Type>(), part("size")?.as_primitive::<Int32Type>());
+    let (indices, values) = (part("indices")?.as_list::<i32>(), part("values")?.as_list::<i32>());
+    let (mut lengths, mut numbers) = (Vec::with_capacity(vectors.len()), Vec::<f64>::new());
+    for row in 0..vectors.len() {
+        let before = numbers.len();
+        if vectors.is_valid(row) {
+            let given = values.value(row);
+            let given = given.as_primitive::<Float64Type>().values();
+            if kinds.is_valid(row) && kinds.value(row) == SPARSE {
+                let (size, places) = (usize::try_from(sizes.value(row)).unwrap_or(usize::MAX), indices.value(row));
+                if size > MOST {
+                    return Err(format!(
+                        "a sparse vector of {size} numbers; up to {MOST} can be read (hashed texts: make them here, by `hash_words`)"
+                    ));
+                }
+                numbers.resize(before + size, 0.0);
+                for (place, value) in places.as_primitive::<Int32Type>().values().iter().zip(given) {
+                    let slot = usize::try_from(*place).ok().and_then(|place| numbers[before..].get_mut(place));
+                    *slot.ok_or_else(|| format!("a vector of {size} numbers has one at {place}"))? = *value;
+                }
+            } else {
+                numbers.extend(given);
+            }
+        }
+        lengths.push(numbers.len() - before);
+    }
+    let item = Arc::new(Field::new_list_field(arrow::datatypes::DataType::Float64, true));
+    let nulls: Option<NullBuffer> = vectors.nulls().cloned();
+    let numbers = Arc::new(arrow::array::Float64Array::from(numbers));
+    let list = ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), numbers, nulls);
+    list.map(|list| Arc::new(list) as ArrayRef).map_err(|e: ArrowError| e.to_string())
+}
+
+/// The numbers of a text such as `[1, 2.5]` or `1 2.5`; a missing one is `null` or `nan`. `None`: it is no vector.
+fn numbers(text: &str) -> Option<Vec<Option<f64>>> {
+    let text = text.trim();
+    let inner = text.strip_prefix('[').map_or(Some(text), |text| text.strip_suffix(']'))?.trim();
+    let number = |word: &str| match word {
+        "null" | "None" | "nan" | "NaN" => Some(None),
+        word => word.parse::<f64>().ok().map(Some),
+    };
+    if inner.is_empty() {
+        return Some(Vec::new());
+    }
+    match inner.contains([',', ';']) {
+        true => inner.split([',', ';']).map(|word| number(word.trim())).collect(),
+        // As numpy prints them.
+        false => inner.split_whitespace().map(number).collect(),
+    }
+}
+
+/// Whether a text is a list of numbers as JSON writes them, and has any.
+pub(crate) fn is_written(text: &str) -> bool {
+    text.starts_with('[') && numbers(text).is_some_and(|numbers| !numbers.is_empty())
+}
+
+/// Texts as vectors; what is none is null.
+pub(crate) fn parsed(texts: &StringArray) -> ArrayRef {
+    let mut out = ListBuilder::new(Float64Builder::new());
+    for text in texts {
+        match text.and_then(numbers) {
+            Some(numbers) => out.append_value(numbers),
+            None => out.append_null(),
+        }
+    }
+    Arc::new(out.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vectors_are_read_as_tools_write_them() {
+        let some = |numbers: &[f64]| Some(numbers.iter().copied().map(Some).collect::<Vec<_>>());
+        for (text, expected) in [
+            ("[1, -2.5e3]", some(&[1.0, -2500.0])),
+            ("[ 0.1  0.25\n 3. ]", some(&[0.1, 0.25, 3.0])),
+            ("1;2", some(&[1.0, 2.0])),
+            ("[]", some(&[])),
+            ("[1, null]", Some(vec![Some(1.0), None])),
+            ("[1, 2", None),
+            ("[\"a\"]", None),
+            ("[1,, 2]", None),
+        ] {
+            assert_eq!(numbers(text), expected, "{text}");
+        }
+        assert!(is_written("[1]") && !is_written("1") && !is_written("[]") && !is_written("[[1]]"));
+    }
+}

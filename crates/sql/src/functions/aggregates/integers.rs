@@ -1,0 +1,141 @@
+//! Sums of whole numbers, counted in 128 bits: one that does not fit its type is an error, where DataFusion's own starts again
+//! below.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, BooleanArray};
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::{Result, ScalarValue, exec_err};
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumulator};
+
+use crate::batches::cast_strict;
+
+/// Every whole number of 64 bits.
+const TERM: DataType = DataType::Decimal128(20, 0);
+const TOTAL: DataType = DataType::Decimal128(38, 0);
+
+/// Whether these are arguments whose sums are whole numbers.
+pub(super) fn integers(arguments: &[FieldRef]) -> bool {
+    arguments.iter().all(|argument| argument.data_type().is_integer())
+}
+
+fn as_terms(arguments: &[FieldRef]) -> Vec<FieldRef> {
+    arguments.iter().map(|argument| Arc::new(argument.as_ref().clone().with_data_type(TERM))).collect()
+}
+
+/// The same arguments, as decimals; `make` gets them.
+fn over_decimals<T>(args: AccumulatorArgs, make: impl FnOnce(AccumulatorArgs) -> Result<T>) -> Result<(T, DataType)> {
+    let (to, fields) = (args.return_field.data_type().clone(), as_terms(args.expr_fields));
+    let return_field = Arc::new(Field::new(args.return_field.name(), TOTAL, true));
+    Ok((make(AccumulatorArgs { return_field, expr_fields: &fields, ..args })?, to))
+}
+
+/// DataFusion's accumulator `make` gives, over decimals.
+pub(super) fn accumulator(
+    args: AccumulatorArgs,
+    make: impl FnOnce(AccumulatorArgs) -> Result<Box<dyn Accumulator>>,
+) -> Result<Box<dyn Accumulator>> {
+    let (sums, to) = over_decimals(args, make)?;
+    Ok(Box::new(Integers { sums, to }))
+}
+
+/// As [`accumulator`], for many groups at once.
+pub(super) fn groups(own: &AggregateUDF, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+    let (sums, to) = over_decimals(args, |args| own.create_groups_accumulator(args))?;
+    Ok(Box::new(Integers { sums, to }))
+}
+
+/// Fields of a partial state.
+pub(super) fn state_fields(own: &AggregateUDF, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+    let fields = as_terms(args.input_fields);
+    own.state_fields(StateFieldsArgs {
+        return_field: Arc::new(Field::new(args.return_field.name(), TOTAL, true)),
+        input_fields: &fields,
+        ..args
+    })
+}
+
+#[derive(Debug)]
+struct Integers<S> {
+    sums: S,
+    /// Type of the sum.
+    to: DataType,
+}
+
+impl<S> Integers<S> {
+    fn whole(&self, sums: &ArrayRef) -> Result<ArrayRef> {
+        match cast_strict(sums, &self.to) {
+            Ok(sums) => Ok(sums),
+            Err(_) => exec_err!("overflow: a sum does not fit the type {}; write sum(CAST(… AS DECIMAL(38, 0)))", self.to),
+        }
+    }
+}
+
+fn terms(values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
+    values.iter().map(|values| cast_strict(values, &TERM)).collect()
+}
+
+impl Accumulator for Integers<Box<dyn Accumulator>> {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.sums.update_batch(&terms(values)?)
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.sums.retract_batch(&terms(values)?)
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        self.sums.supports_retract_batch()
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let sum = self.sums.evaluate()?.to_array()?;
+        ScalarValue::try_from_array(&self.whole(&sum)?, 0)
+    }
+
+    fn size(&self) -> usize {
+        self.sums.size()
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        self.sums.state()
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.sums.merge_batch(states)
+    }
+}
+
+impl GroupsAccumulator for Integers<Box<dyn GroupsAccumulator>> {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        group_indices: &[usize],
+        filter: Option<&BooleanArray>,
+        groups: usize,
+    ) -> Result<()> {
+        self.sums.update_batch(&terms(values)?, group_indices, filter, groups)
+    }
+
+    fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
+        let sums = self.sums.evaluate(emit_to)?;
+        self.whole(&sums)
+    }
+
+    fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
+        self.sums.state(emit_to)
+    }
+
+    fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], groups: usize) -> Result<()> {
+        self.sums.merge_batch(values, group_indices, groups)
+    }
+
+    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        self.sums.convert_to_state(&terms(values)?, filter)
+    }
+
+    fn size(&self) -> usize {
+        self.sums.size()
+    }
+}

@@ -1,0 +1,209 @@
+//! `calculate('+*', a, b, c)` is `(a + b) * c`: arithmetic of numbers as a function, which travels to workers as it is. Whole numbers
+//! that do not fit their type are an error, where the engine's operators start again below; and there is one NaN, where processors
+//! give it either sign. The rules of SQL put it in the place of operators, a chain of them in one call: it needs no deeper stack.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, ArrayRef, AsArray, Datum, Float32Array, Float64Array, PrimitiveArray, Scalar};
+use arrow::compute::kernels::numeric;
+use arrow::datatypes::{ArrowPrimitiveType, DataType, Field, FieldRef, Float32Type, Float64Type};
+use arrow::error::ArrowError;
+use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
+use datafusion::logical_expr::binary::BinaryTypeCoercer;
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
+};
+
+use crate::batches::cast_strict;
+
+type Kernel = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;
+
+/// Sign, operator, kernel that knows of overflow.
+const SIGNS: [(char, Operator, Kernel); 5] = [
+    ('+', Operator::Plus, numeric::add),
+    ('-', Operator::Minus, numeric::sub),
+    ('*', Operator::Multiply, numeric::mul),
+    ('/', Operator::Divide, numeric::div),
+    ('%', Operator::Modulo, numeric::rem),
+];
+
+/// The function.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct Calculate;
+
+/// The function in the place of an operator over these types; `None` where the engine's own does as well.
+pub(crate) fn calculate(operator: Operator, (left, a): (&Expr, &DataType), (right, b): (&Expr, &DataType)) -> Option<Expr> {
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(Calculate)));
+    let (sign, _, _) = SIGNS.iter().find(|(_, known, _)| *known == operator)?;
+    let numbers = [a, b].into_iter().all(|kind| kind.is_integer() || kind.is_floating());
+    let whole = a.is_integer() && b.is_integer();
+    // Whole numbers are divided with an error where there is one.
+    if !numbers || (whole && matches!(operator, Operator::Divide | Operator::Modulo)) {
+        return None;
+    }
+    let chain = match left {
+        Expr::ScalarFunction(ScalarFunction { func, args }) if func.inner().is::<Calculate>() => Some(args),
+        _ => None,
+    };
+    let signs = chain.and_then(|args| match args.first() {
+        Some(Expr::Literal(ScalarValue::Utf8(Some(signs)), _)) => Some((format!("{signs}{sign}"), &args[1..])),
+        _ => None,
+    });
+    let (signs, before) = signs.unwrap_or_else(|| (sign.to_string(), std::slice::from_ref(left)));
+    Some(FUNCTION.call([lit(signs)].into_iter().chain(before.iter().cloned()).chain([right.clone()]).collect()))
+}
+
+/// The signs of a call, one for each value after the first.
+fn signs(argument: Option<&ScalarValue>, values: usize) -> Result<Vec<&'static (char, Operator, Kernel)>> {
+    let Some(ScalarValue::Utf8(Some(signs))) = argument else {
+        return plan_err!("calculate takes signs, such as '+', and numbers");
+    };
+    let found: Option<Vec<_>> = signs.chars().map(|sign| SIGNS.iter().find(|(known, _, _)| *known == sign)).collect();
+    match found {
+        Some(found) if found.len() + 1 == values => Ok(found),
+        _ => plan_err!("calculate cannot put `{signs}` between {values} numbers"),
+    }
+}
+
+fn result(left: &DataType, operator: Operator, right: &DataType) -> Result<DataType> {
+    BinaryTypeCoercer::new(left, &operator, right).get_result_type()
+}
+
+impl ScalarUDFImpl for Calculate {
+    fn name(&self) -> &str {
+        "calculate"
+    }
+
+    fn signature(&self) -> &Signature {
+        static ANY: LazyLock<Signature> = LazyLock::new(|| Signature::variadic_any(Volatility::Immutable));
+        &ANY
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        plan_err!("calculate says its type by what it is given")
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
+        let Some((_, values)) = args.arg_fields.split_first() else { return plan_err!("calculate takes signs and numbers") };
+        let signs = signs(args.scalar_arguments.first().copied().flatten(), values.len())?;
+        let mut kind = values[0].data_type().clone();
+        for ((_, operator, _), value) in signs.into_iter().zip(&values[1..]) {
+            kind = result(&kind, *operator, value.data_type())?;
+        }
+        Ok(Arc::new(Field::new(self.name(), kind, values.iter().any(|value| value.is_nullable()))))
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let Some((ColumnarValue::Scalar(texts), values)) = args.args.split_first() else {
+            return plan_err!("calculate takes signs and numbers");
+        };
+        let mut found = values[0].clone();
+        for (sign, value) in signs(Some(texts), values.len())?.into_iter().zip(&values[1..]) {
+            found = step(&found, sign, value)?;
+        }
+        Ok(found)
+    }
+}
+
+fn step(left: &ColumnarValue, (_, operator, kernel): &(char, Operator, Kernel), right: &ColumnarValue) -> Result<ColumnarValue> {
+    let to = result(&left.data_type(), *operator, &right.data_type())?;
+    let side = |value: &ColumnarValue| -> Result<Box<dyn Datum>> {
+        Ok(match value {
+            ColumnarValue::Array(values) => Box::new(cast_strict(values, &to)?),
+            ColumnarValue::Scalar(value) => Box::new(Scalar::new(cast_strict(&value.to_array()?, &to)?)),
+        })
+    };
+    let found = match kernel(side(left)?.as_ref(), side(right)?.as_ref()) {
+        // Signed and unsigned numbers of 64 bits meet as decimals, which the kernels give more digits.
+        Ok(found) if *found.data_type() != to => cast_strict(&found, &to)?,
+        Ok(found) => one_nan(found),
+        Err(ArrowError::ArithmeticOverflow(what)) => {
+            let wider = if to.primitive_width().is_some_and(|width| width < 8) { "BIGINT" } else { "DOUBLE" };
+            let what = what.trim_start_matches("Overflow happened on: ");
+            return exec_err!("overflow: {what} does not fit the type {to}; write CAST(… AS {wider}) around one of the two");
+        }
+        Err(other) => return Err(other.into()),
+    };
+    Ok(match (left, right) {
+        (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)) => ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?),
+        _ => ColumnarValue::Array(found),
+    })
+}
+
+/// The same numbers, with the usual NaN in place of every other one.
+fn one_nan(values: ArrayRef) -> ArrayRef {
+    fn of<T: ArrowPrimitiveType>(values: &ArrayRef, other: fn(&T::Native) -> bool, nan: T::Native) -> Option<PrimitiveArray<T>> {
+        let values = values.as_primitive::<T>();
+        values.values().iter().any(other).then(|| values.unary(|value| if other(&value) { nan } else { value }))
+    }
+    let found = match values.data_type() {
+        DataType::Float64 => {
+            let found: Option<Float64Array> = of::<Float64Type>(&values, |x| x.is_nan() && x.is_sign_negative(), f64::NAN);
+            found.map(|found| Arc::new(found) as ArrayRef)
+        }
+        DataType::Float32 => {
+            let found: Option<Float32Array> = of::<Float32Type>(&values, |x| x.is_nan() && x.is_sign_negative(), f32::NAN);
+            found.map(|found| Arc::new(found) as ArrayRef)
+        }
+        _ => None,
+    };
+    found.unwrap_or(values)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use crate::session::create_session;
+    use arrow::array::Int32Array;
+    use datafusion::prelude::col;
+
+    use super::*;
+    use crate::stores::{StoreOptions, Stores};
+
+    async fn ask(sql: &str) -> Result<String> {
+        let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+        let batches = session.sql(sql).await?.collect().await?;
+        Ok(arrow::util::pretty::pretty_format_batches(&batches).unwrap().to_string())
+    }
+
+    #[tokio::test]
+    async fn what_does_not_fit_is_an_error() {
+        let error =
+            ask("SELECT calculate('*', x, 2000000000) FROM (VALUES (arrow_cast(1, 'Int64')), (5000000000)) AS t (x)").await;
+        let error = error.unwrap_err().strip_backtrace();
+        assert!(
+            error.contains("overflow: 5000000000 * 2000000000 does not fit the type Int64; write CAST(… AS DOUBLE)"),
+            "{error}"
+        );
+        assert!(ask("SELECT calculate('+*-', 1, 2.5, 2, 1)").await.unwrap().contains("| 6.0"));
+        for wrong in ["calculate('+', 1)", "calculate('+', 1, 2, 3)", "calculate('?', 1, 2)", "calculate(1, 2)", "calculate()"] {
+            assert!(ask(&format!("SELECT {wrong}")).await.is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn there_is_one_nan() {
+        let nan = -f64::NAN;
+        let found = one_nan(Arc::new(Float64Array::from(vec![nan, -0.0, 1.5])));
+        let bits: Vec<u64> = found.as_primitive::<Float64Type>().values().iter().map(|x| x.to_bits()).collect();
+        assert_eq!(bits, [f64::NAN.to_bits(), (-0.0f64).to_bits(), 1.5f64.to_bits()]);
+        assert_eq!(one_nan(Arc::new(Int32Array::from(vec![3]))).len(), 1);
+    }
+
+    #[test]
+    fn chains_are_one_call_and_other_types_stay() {
+        use DataType as T;
+        let of =
+            |operator, left: &T, right: &T| calculate(operator, (&col("a"), left), (&col("b"), right)).map(|e| e.to_string());
+        assert_eq!(of(Operator::Plus, &T::Int32, &T::Int64).unwrap(), "calculate(Utf8(\"+\"), a, b)");
+        assert!(of(Operator::Divide, &T::Int64, &T::Int32).is_none() && of(Operator::Eq, &T::Int64, &T::Int64).is_none());
+        assert!(
+            of(Operator::Plus, &T::Decimal128(10, 2), &T::Int64).is_none()
+                && of(Operator::Minus, &T::Date32, &T::Date32).is_none()
+        );
+        let sum = calculate(Operator::Plus, (&col("a"), &T::Int64), (&col("b"), &T::Int64)).unwrap();
+        let longer = calculate(Operator::Multiply, (&sum, &T::Int64), (&sum, &T::Int64)).unwrap();
+        assert_eq!(longer.to_string(), "calculate(Utf8(\"+*\"), a, b, calculate(Utf8(\"+\"), a, b))");
+    }
+}

@@ -1,0 +1,194 @@
+//! Arithmetic of dates as people know it from other systems: `date_diff` and its kin.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, ArrayRef, AsArray, Date32Array, Float64Array, Int64Array};
+use arrow::datatypes::{DataType, Date32Type, Int64Type, TimeUnit, TimestampMicrosecondType};
+use chrono::{Datelike, Months, NaiveDate, NaiveDateTime};
+use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
+
+use crate::batches::cast_strict;
+
+const SECOND: i64 = 1_000_000;
+const DAY: i64 = 86_400 * SECOND;
+/// Days in a month where Spark has a part of one.
+const MONTH_DAYS: f64 = 31.0;
+
+/// The functions.
+pub(super) const DATES: [Dates; 6] =
+    [Dates::Diff, Dates::MonthsBetween, Dates::AddMonths, Dates::AddDays, Dates::SubDays, Dates::LastDay];
+
+/// One of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Dates {
+    /// `date_diff(unit, from, to)`: units that begin after `from`, up to `to`.
+    Diff,
+    /// `months_between(to, from)`, with parts of a month.
+    MonthsBetween,
+    /// `add_months(date, n)`.
+    AddMonths,
+    /// `date_add(date, n)`, in days.
+    AddDays,
+    /// `date_sub(date, n)`, in days.
+    SubDays,
+    /// `last_day(date)` of its month.
+    LastDay,
+}
+
+impl Dates {
+    /// Arguments, and what it gives.
+    fn shape(self) -> (usize, DataType) {
+        match self {
+            Dates::Diff => (3, DataType::Int64),
+            Dates::MonthsBetween => (2, DataType::Float64),
+            Dates::AddMonths | Dates::AddDays | Dates::SubDays => (2, DataType::Date32),
+            Dates::LastDay => (1, DataType::Date32),
+        }
+    }
+}
+
+impl ScalarUDFImpl for Dates {
+    fn name(&self) -> &str {
+        match self {
+            Dates::Diff => "date_diff",
+            Dates::MonthsBetween => "months_between",
+            Dates::AddMonths => "add_months",
+            Dates::AddDays => "date_add",
+            Dates::SubDays => "date_sub",
+            Dates::LastDay => "last_day",
+        }
+    }
+
+    fn signature(&self) -> &Signature {
+        static SIGNATURES: LazyLock<[Signature; 3]> =
+            LazyLock::new(|| [1, 2, 3].map(|n| Signature::any(n, Volatility::Immutable)));
+        &SIGNATURES[self.shape().0 - 1]
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        let is_time = |ty: &DataType| matches!(ty, DataType::Date32 | DataType::Timestamp(..) | DataType::Null) || ty.is_string();
+        let (times, rest) = match self {
+            Dates::Diff => (&args[1..], &args[..1]),
+            Dates::MonthsBetween | Dates::LastDay => (args, &args[..0]),
+            _ => (&args[..1], &args[1..]),
+        };
+        if let Some(other) = times.iter().find(|ty| !is_time(ty)) {
+            return plan_err!("{} takes dates or times, and is given {other}", self.name());
+        }
+        match rest {
+            [ty] if *self == Dates::Diff && !ty.is_string() => {
+                plan_err!("date_diff takes a unit first, as in date_diff('day', from, to)")
+            }
+            [ty] if *self != Dates::Diff && !(ty.is_integer() || ty.is_null()) => {
+                plan_err!("{} takes a whole number of {}", self.name(), if *self == Dates::AddMonths { "months" } else { "days" })
+            }
+            _ => Ok(self.shape().1),
+        }
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let all_one = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
+        let rows = if all_one { 1 } else { args.number_rows };
+        let arrays = args.args.iter().map(|arg| arg.to_array(rows)).collect::<Result<Vec<_>>>()?;
+        let found = self.compute(&arrays)?;
+        if all_one { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?)) } else { Ok(ColumnarValue::Array(found)) }
+    }
+}
+
+impl Dates {
+    fn compute(self, args: &[ArrayRef]) -> Result<ArrayRef> {
+        if self == Dates::Diff {
+            let (units, from, to) = (cast_strict(&args[0], &DataType::Utf8)?, times(&args[1])?, times(&args[2])?);
+            let units = units.as_string::<i32>();
+            let count = |row: usize| -> Result<Option<i64>> {
+                match (units.is_valid(row), from[row], to[row]) {
+                    (true, Some(from), Some(to)) => Ok(Some(steps(units.value(row), to)? - steps(units.value(row), from)?)),
+                    _ => Ok(None),
+                }
+            };
+            return Ok(Arc::new((0..units.len()).map(count).collect::<Result<Int64Array>>()?));
+        }
+        let first = times(&args[0])?;
+        if self == Dates::MonthsBetween {
+            let pairs = first.into_iter().zip(times(&args[1])?);
+            return Ok(Arc::new(pairs.map(|(to, from)| months_between(moment(to?)?, moment(from?)?)).collect::<Float64Array>()));
+        }
+        let counts: Vec<Option<i64>> = match args.get(1) {
+            Some(counts) => cast_strict(counts, &DataType::Int64)?.as_primitive::<Int64Type>().iter().collect(),
+            None => vec![Some(0); first.len()],
+        };
+        let moved = |(time, count): (Option<i64>, Option<i64>)| -> Result<Option<i32>> {
+            let (Some(day), Some(count)) = (time.and_then(moment).map(|at| at.date()), count) else { return Ok(None) };
+            match self.moved(day, count) {
+                Some(day) => Ok(Some(Date32Type::from_naive_date(day))),
+                None => exec_err!("{}({day}, {count}) is beyond the calendar", self.name()),
+            }
+        };
+        Ok(Arc::new(first.into_iter().zip(counts).map(moved).collect::<Result<Date32Array>>()?))
+    }
+
+    fn moved(self, day: NaiveDate, count: i64) -> Option<NaiveDate> {
+        match self {
+            Dates::AddDays => day.checked_add_signed(chrono::Duration::try_days(count)?),
+            Dates::SubDays => day.checked_sub_signed(chrono::Duration::try_days(count)?),
+            Dates::AddMonths => {
+                let months = Months::new(u32::try_from(count.unsigned_abs()).ok()?);
+                if count < 0 { day.checked_sub_months(months) } else { day.checked_add_months(months) }
+            }
+            _ => day.with_day(1)?.checked_add_months(Months::new(1))?.pred_opt(),
+        }
+    }
+}
+
+/// Dates, times and their texts as microseconds since 1970.
+fn times(values: &ArrayRef) -> Result<Vec<Option<i64>>> {
+    let zone = if let DataType::Timestamp(_, zone) = values.data_type() { zone.clone() } else { None };
+    let times = cast_strict(values, &DataType::Timestamp(TimeUnit::Microsecond, zone))?;
+    Ok(times.as_primitive::<TimestampMicrosecondType>().iter().collect())
+}
+
+fn moment(micros: i64) -> Option<NaiveDateTime> {
+    Some(chrono::DateTime::from_timestamp_micros(micros)?.naive_utc())
+}
+
+/// The number of a unit that a time lies in; units of equal length since 1970, weeks from Monday on.
+fn steps(unit: &str, micros: i64) -> Result<i64> {
+    let lower = unit.trim().to_ascii_lowercase();
+    let name = lower.strip_suffix('s').filter(|name| name.len() > 2).unwrap_or(&lower);
+    let equal = |length: i64| Ok(micros.div_euclid(length));
+    let months = || match moment(micros) {
+        Some(at) => Ok(i64::from(at.year()) * 12 + i64::from(at.month0())),
+        None => exec_err!("a time is beyond the calendar"),
+    };
+    match name {
+        "microsecond" => Ok(micros),
+        "millisecond" => equal(1_000),
+        "second" => equal(SECOND),
+        "minute" => equal(60 * SECOND),
+        "hour" => equal(3_600 * SECOND),
+        "day" => equal(DAY),
+        // The first of January 1970 was a Thursday.
+        "week" => Ok((micros + 3 * DAY).div_euclid(7 * DAY)),
+        "month" => months(),
+        "quarter" => Ok(months()?.div_euclid(3)),
+        "year" => Ok(months()?.div_euclid(12)),
+        _ => exec_err!(
+            "`{unit}` is no unit of time: year, quarter, month, week, day, hour, minute, second, millisecond, microsecond"
+        ),
+    }
+}
+
+/// As Spark has it: whole months where both are the same day of the month, or the last; else days and times as parts of 31 days,
+/// rounded to eight digits.
+fn months_between(to: NaiveDateTime, from: NaiveDateTime) -> Option<f64> {
+    let number = |at: NaiveDateTime| f64::from(at.year() * 12 + at.month0() as i32);
+    let is_last = |at: NaiveDateTime| at.date().succ_opt().is_none_or(|next| next.day() == 1);
+    let months = number(to) - number(from);
+    if to.day() == from.day() || (is_last(to) && is_last(from)) {
+        return Some(months);
+    }
+    let days = |at: NaiveDateTime| f64::from(at.day()) + f64::from(chrono::Timelike::num_seconds_from_midnight(&at)) / 86_400.0;
+    let exact = months + (days(to) - days(from)) / MONTH_DAYS;
+    Some((exact * 1e8).round() / 1e8)
+}

@@ -1,0 +1,189 @@
+//! The scalar functions in the SQL of a `history` section: range checks that name the column, and calendar arithmetic in a
+//! time zone. The `no_look_ahead` check uses `history_seconds` too. Times are nanosecond timestamps without a zone, in UTC.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, TimestampNanosecondArray};
+use arrow::compute::{cast, nullif};
+use arrow::datatypes::{DataType, Float64Type, TimeUnit, TimestampNanosecondType};
+use arrow::util::display::array_value_to_string;
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
+use sheaf_job::features::zone::Zone;
+
+use crate::batches::in_range;
+
+const SECOND_NS: i64 = 1_000_000_000;
+const DAY_SECONDS: i64 = 86_400;
+/// The start of the years 1678 and 2262, between which nanosecond timestamps have room for a zone's offset.
+const FIRST: i64 = -9_214_560_000 * SECOND_NS;
+const END: i64 = 9_214_646_400 * SECOND_NS;
+/// The time given to an event from 2262 on: after every row, in every time zone.
+const NEVER: i64 = END + 2 * DAY_SECONDS * SECOND_NS;
+
+/// All of these functions.
+pub(super) const HISTORY_FUNCTIONS: [HistoryFunction; 6] = [
+    HistoryFunction::Time,
+    HistoryFunction::Seconds,
+    HistoryFunction::Key,
+    HistoryFunction::Day,
+    HistoryFunction::Midnight,
+    HistoryFunction::Shift,
+];
+
+/// One of the functions. All arguments but the first are constants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum HistoryFunction {
+    /// `history_time(time, label, is_event)` converts a date or timestamp.
+    Time,
+    /// `history_seconds(time, label)` fails if a number cannot be seconds since 1970, and makes NaN null. Other types pass.
+    Seconds,
+    /// `history_key(float, label)` returns a key, or fails if it is too large to tell integers apart.
+    Key,
+    /// `history_day(time, zone)` returns the local date, as its midnight in UTC.
+    Day,
+    /// `history_midnight(day, zone)` returns the first instant of that local date.
+    Midnight,
+    /// `history_shift(time, zone, days)` returns the seconds by which the clocks went forward in the days before.
+    Shift,
+}
+
+impl ScalarUDFImpl for HistoryFunction {
+    fn name(&self) -> &str {
+        match self {
+            Self::Time => "history_time",
+            Self::Seconds => "history_seconds",
+            Self::Key => "history_key",
+            Self::Day => "history_day",
+            Self::Midnight => "history_midnight",
+            Self::Shift => "history_shift",
+        }
+    }
+
+    fn signature(&self) -> &Signature {
+        static TWO: LazyLock<Signature> = LazyLock::new(|| Signature::any(2, Volatility::Immutable));
+        static THREE: LazyLock<Signature> = LazyLock::new(|| Signature::any(3, Volatility::Immutable));
+        if matches!(self, Self::Time | Self::Shift) { &THREE } else { &TWO }
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        match (self, args.first()) {
+            (Self::Seconds, Some(time)) => Ok(time.clone()),
+            (Self::Key, Some(key)) if key.is_floating() => Ok(key.clone()),
+            (Self::Shift, Some(DataType::Timestamp(..))) => Ok(DataType::Int64),
+            (Self::Time | Self::Day | Self::Midnight, Some(DataType::Date32 | DataType::Timestamp(..))) => {
+                Ok(DataType::Timestamp(TimeUnit::Nanosecond, None))
+            }
+            _ => plan_err!("{} is internal to the `history` section, and does not take these types", self.name()),
+        }
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let misused = || exec_datafusion_err!("{} is internal to the `history` section, and needs constant options", self.name());
+        let constant = |at: usize| match args.args.get(at) {
+            Some(ColumnarValue::Scalar(value)) => Some(value),
+            _ => None,
+        };
+        let text = constant(1).and_then(ScalarValue::try_as_str).flatten().ok_or_else(misused)?;
+        let values = args.args[0].to_array(args.number_rows)?;
+        let zone = || Zone::read(text).ok_or_else(|| exec_datafusion_err!("unknown time zone `{text}`"));
+        let result: ArrayRef = match (self, constant(2)) {
+            (Self::Seconds, _) => check_seconds(values, text)?,
+            (Self::Key, _) => check_key(&values, text).map(|()| values)?,
+            (Self::Time, Some(ScalarValue::Boolean(Some(is_event)))) => Arc::new(convert_times(&values, text, *is_event)?),
+            (Self::Day | Self::Midnight, _) => {
+                let (zone, convert) = (zone()?, if *self == Self::Day { local_day } else { local_midnight });
+                let converted = |time: i64| convert(zone, time.div_euclid(SECOND_NS)).saturating_mul(SECOND_NS);
+                Arc::new(to_nanoseconds(&values)?.unary::<_, TimestampNanosecondType>(converted))
+            }
+            (Self::Shift, Some(ScalarValue::Int64(Some(days)))) => {
+                let (zone, length) = (zone()?, days.saturating_mul(DAY_SECONDS));
+                let shift = |second: i64| i64::from(zone.ahead(second) - zone.ahead(second.saturating_sub(length)));
+                let shifts: Int64Array = to_nanoseconds(&values)?.unary(|time| shift(time.div_euclid(SECOND_NS)));
+                Arc::new(shifts)
+            }
+            _ => return Err(misused()),
+        };
+        Ok(ColumnarValue::Array(result))
+    }
+}
+
+/// Returns dates or timestamps as nanoseconds, saturated at the ends of their range.
+fn to_nanoseconds(values: &ArrayRef) -> Result<TimestampNanosecondArray> {
+    let times = in_range(values).ok_or_else(|| exec_datafusion_err!("{} is not a date or timestamp", values.data_type()))?;
+    Ok(times.as_primitive::<TimestampNanosecondType>().clone().with_timezone_opt(None::<Arc<str>>))
+}
+
+/// Converts the times of rows or events. An event in the far future, such as 9999-12-31 for "never", counts for no row.
+fn convert_times(values: &ArrayRef, label: &str, is_event: bool) -> Result<TimestampNanosecondArray> {
+    let times = to_nanoseconds(values)?;
+    if times.values().iter().all(|time| (FIRST..END).contains(time)) {
+        return Ok(times);
+    }
+    match times.iter().position(|time| time.is_some_and(|time| time < FIRST || (time >= END && !is_event))) {
+        None => Ok(times.unary(|time| if time >= END { NEVER } else { time.max(FIRST) })),
+        Some(row) => {
+            let value = array_value_to_string(values.as_ref(), row)?;
+            let fix = if is_event { "exclude such events with `where`" } else { "filter such rows out in a table with `sql`" };
+            exec_err!("{label} holds {value}, but `history` supports only the years 1678 to 2261; {fix}")
+        }
+    }
+}
+
+/// Fails if a number is outside the supported years, or is a date from 1900 to 2100 written as YYYYMMDD. As seconds, such a
+/// date would lie in the summer of 1970.
+fn check_seconds(times: ArrayRef, label: &str) -> Result<ArrayRef> {
+    if !times.data_type().is_numeric() {
+        return Ok(times);
+    }
+    let is_date = |number: f64| {
+        let (month, day) = (number as i64 / 100 % 100, number as i64 % 100);
+        (19_000_101.0..=21_001_231.0).contains(&number)
+            && number.fract() == 0.0
+            && (1..=12).contains(&month)
+            && (1..=31).contains(&day)
+    };
+    let supported = (FIRST / SECOND_NS) as f64..(END / SECOND_NS) as f64;
+    let wide = cast(&times, &DataType::Float64)?;
+    let numbers = wide.as_primitive::<Float64Type>();
+    for number in numbers.iter().flatten().filter(|number| !number.is_nan()) {
+        let (problem, conversion) = if is_date(number) {
+            ("looks like a date", "to_date(CAST(… AS VARCHAR), '%Y%m%d') for dates or to_timestamp_seconds(…) for seconds")
+        } else if !supported.contains(&number) {
+            ("is outside the years 1678 to 2261", "to_timestamp_millis(…), to_timestamp_micros(…) or to_timestamp_nanos(…)")
+        } else {
+            continue;
+        };
+        return exec_err!(
+            "{label} holds {number}, which {problem}; numbers in a `time` column are read as seconds since 1970, so convert \
+             the column in a table with `sql`, by {conversion}"
+        );
+    }
+    Ok(nullif(&times, &BooleanArray::from_unary(numbers, f64::is_nan))?)
+}
+
+/// Fails if a floating-point key is so large that neighbouring integers share it.
+fn check_key(keys: &ArrayRef, label: &str) -> Result<()> {
+    let digits = if *keys.data_type() == DataType::Float64 { f64::MANTISSA_DIGITS } else { f32::MANTISSA_DIGITS };
+    let (limit, wide) = ((1_u64 << digits) as f64, cast(keys, &DataType::Float64)?);
+    match wide.as_primitive::<Float64Type>().iter().flatten().find(|key| key.is_finite() && key.abs() >= limit) {
+        None => Ok(()),
+        Some(key) => exec_err!(
+            "{label} holds the key {key}, but one side of `history` has floating-point keys, which cannot tell integers of \
+             2^{digits} and more apart; store the keys of both tables as integers or strings"
+        ),
+    }
+}
+
+/// Returns the local date of an instant as its midnight in UTC. Both are in seconds.
+fn local_day(zone: Zone, second: i64) -> i64 {
+    (second + i64::from(zone.ahead(second))).div_euclid(DAY_SECONDS) * DAY_SECONDS
+}
+
+/// Returns the first instant of a local date, which is given as its midnight in UTC. Both are in seconds.
+fn local_midnight(zone: Zone, day: i64) -> i64 {
+    // Some zones change their clocks at midnight, which then occurs twice or not at all.
+    let [before, after] = [day - DAY_SECONDS, day + DAY_SECONDS].map(|second| day - i64::from(zone.ahead(second)));
+    let (early, late) = (before.min(after), before.max(after));
+    if local_day(zone, early) == day { early } else { late }
+}

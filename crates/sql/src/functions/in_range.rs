@@ -1,0 +1,73 @@
+//! `time_in_range(t)`: a date or time as nanoseconds since 1970, the earliest or latest of them for one beyond (1677 and 2262). The
+//! rules of SQL put it around what is compared with nanoseconds: a contract that ends in 9999 ends later than any of them.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, ArrayRef};
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+
+use crate::batches::in_range;
+
+/// The function.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct TimeInRange;
+
+/// The function, to be called.
+pub(crate) fn time_in_range() -> Arc<ScalarUDF> {
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(TimeInRange)));
+    Arc::clone(&FUNCTION)
+}
+
+impl ScalarUDFImpl for TimeInRange {
+    fn name(&self) -> &str {
+        "time_in_range"
+    }
+
+    fn signature(&self) -> &Signature {
+        static ONE: LazyLock<Signature> = LazyLock::new(|| Signature::any(1, Volatility::Immutable));
+        &ONE
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        match args {
+            [DataType::Date32] => Ok(DataType::Timestamp(TimeUnit::Nanosecond, None)),
+            [DataType::Timestamp(_, zone)] => Ok(DataType::Timestamp(TimeUnit::Nanosecond, zone.clone())),
+            _ => plan_err!("time_in_range takes a date or a time"),
+        }
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let found = |values: &ArrayRef| match in_range(values) {
+            Some(times) => Ok(times),
+            None => exec_err!("{} is no date or time", values.data_type()),
+        };
+        match args.args.as_slice() {
+            [ColumnarValue::Scalar(value)] => {
+                Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found(&value.to_array()?)?, 0)?))
+            }
+            [ColumnarValue::Array(values)] => Ok(ColumnarValue::Array(found(values)?)),
+            _ => exec_err!("time_in_range takes one argument"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use crate::batches::DAY_NS;
+    use arrow::array::AsArray;
+    use arrow::array::{Date32Array, TimestampMicrosecondArray};
+    use arrow::datatypes::TimestampNanosecondType;
+
+    use super::*;
+
+    #[test]
+    fn what_lies_beyond_is_the_last_time() {
+        let of = |values: ArrayRef| in_range(&values).unwrap().as_primitive::<TimestampNanosecondType>().values().to_vec();
+        assert_eq!(of(Arc::new(Date32Array::from(vec![1, 2_932_896, -700_000]))), [DAY_NS, i64::MAX, i64::MIN]);
+        let times = TimestampMicrosecondArray::from(vec![-5, 253_402_214_400_000_000]).with_timezone("UTC");
+        assert_eq!(of(Arc::new(times)), [-5000, i64::MAX]);
+    }
+}

@@ -1,0 +1,99 @@
+//! `interval_length(i)`: how long an interval is, nanoseconds, with months of 30 days and days of 24 hours. The rules of SQL
+//! put it around what is compared: Arrow compares months, then days, then the rest, and finds 30 hours shorter than a day.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
+use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
+use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+
+use crate::batches::cast_strict;
+
+const DAY_NS: i128 = 86_400_000_000_000;
+const MONTH_DAYS: i128 = 30;
+/// Every length has fewer digits, so nothing overflows.
+const LENGTH: DataType = DataType::Decimal128(38, 0);
+
+/// The function.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct IntervalLength;
+
+/// The function, to be called.
+pub(crate) fn interval_length() -> Arc<ScalarUDF> {
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(IntervalLength)));
+    Arc::clone(&FUNCTION)
+}
+
+impl ScalarUDFImpl for IntervalLength {
+    fn name(&self) -> &str {
+        "interval_length"
+    }
+
+    fn signature(&self) -> &Signature {
+        static ONE: LazyLock<Signature> = LazyLock::new(|| Signature::any(1, Volatility::Immutable));
+        &ONE
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        match args {
+            [DataType::Interval(_) | DataType::Duration(_) | DataType::Null] => Ok(LENGTH),
+            _ => plan_err!("interval_length takes an interval or a difference of times"),
+        }
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        match args.args.as_slice() {
+            [ColumnarValue::Scalar(value)] => {
+                let lengths = lengths(&value.to_array()?)?;
+                Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&lengths, 0)?))
+            }
+            [ColumnarValue::Array(values)] => Ok(ColumnarValue::Array(lengths(values)?)),
+            _ => exec_err!("interval_length takes one argument"),
+        }
+    }
+}
+
+fn lengths(values: &ArrayRef) -> Result<ArrayRef> {
+    let lengths: Decimal128Array = match values.data_type() {
+        DataType::Null => Decimal128Array::new_null(values.len()),
+        DataType::Duration(unit) => {
+            let ns = match unit {
+                TimeUnit::Second => 1_000_000_000,
+                TimeUnit::Millisecond => 1_000_000,
+                TimeUnit::Microsecond => 1_000,
+                TimeUnit::Nanosecond => 1,
+            };
+            cast_strict(values, &DataType::Int64)?.as_primitive::<Int64Type>().unary(|n| i128::from(n) * ns)
+        }
+        DataType::Interval(_) => cast_strict(values, &DataType::Interval(IntervalUnit::MonthDayNano))?
+            .as_primitive::<IntervalMonthDayNanoType>()
+            .unary(|i| (i128::from(i.months) * MONTH_DAYS + i128::from(i.days)) * DAY_NS + i128::from(i.nanoseconds)),
+        other => return exec_err!("{other} is no interval"),
+    };
+    Ok(Arc::new(lengths.with_data_type(LENGTH)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use arrow::array::{DurationSecondArray, IntervalMonthDayNanoArray, IntervalYearMonthArray};
+    use arrow::datatypes::{Decimal128Type, IntervalMonthDayNano};
+
+    use super::*;
+
+    fn of(values: ArrayRef) -> Vec<Option<i128>> {
+        lengths(&values).unwrap().as_primitive::<Decimal128Type>().iter().collect()
+    }
+
+    #[test]
+    fn lengths_add_up_and_do_not_overflow() {
+        let day = 86_400_000_000_000;
+        let most = IntervalMonthDayNano::new(i32::MAX, i32::MAX, i64::MAX);
+        let intervals = [Some(IntervalMonthDayNano::new(1, -2, 5)), None, Some(most)];
+        let longest = (i128::from(i32::MAX) * 31) * day + i128::from(i64::MAX);
+        assert_eq!(of(Arc::new(IntervalMonthDayNanoArray::from_iter(intervals))), [Some(28 * day + 5), None, Some(longest)]);
+        assert_eq!(of(Arc::new(IntervalYearMonthArray::from(vec![12]))), [Some(360 * day)]);
+        assert_eq!(of(Arc::new(DurationSecondArray::from(vec![i64::MAX]))), [Some(i128::from(i64::MAX) * 1_000_000_000)]);
+    }
+}

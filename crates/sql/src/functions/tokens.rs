@@ -1,0 +1,160 @@
+//! Texts as lists of words: `tokenize`, `ngrams` and `remove_stop_words`, as feature steps take them apart.
+
+use std::borrow::Cow;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, StringArray, StringBuilder};
+use arrow::datatypes::{DataType, Field, Int64Type};
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility};
+use sheaf_job::features::words::language;
+use sheaf_learn::text::{Analysis, Analyzer, LONGEST, to_nfc};
+
+use crate::batches::cast_strict;
+
+/// The functions.
+pub(super) const TOKENS: [Tokens; 3] = [Tokens::Tokenize, Tokens::Ngrams, Tokens::RemoveStopWords];
+
+/// One of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Tokens {
+    /// `tokenize(text)`, `tokenize(text, pattern)`.
+    Tokenize,
+    /// `ngrams(words, n)`.
+    Ngrams,
+    /// `remove_stop_words(words, language)`.
+    RemoveStopWords,
+}
+
+fn words() -> DataType {
+    DataType::List(Arc::new(Field::new_list_field(DataType::Utf8, true)))
+}
+
+impl ScalarUDFImpl for Tokens {
+    fn name(&self) -> &str {
+        match self {
+            Tokens::Tokenize => "tokenize",
+            Tokens::Ngrams => "ngrams",
+            Tokens::RemoveStopWords => "remove_stop_words",
+        }
+    }
+
+    fn signature(&self) -> &Signature {
+        static SOME: LazyLock<Signature> =
+            LazyLock::new(|| Signature::one_of(vec![TypeSignature::Any(1), TypeSignature::Any(2)], Volatility::Immutable));
+        static TWO: LazyLock<Signature> = LazyLock::new(|| Signature::any(2, Volatility::Immutable));
+        if *self == Tokens::Tokenize { &SOME } else { &TWO }
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        let is_text = |ty: &DataType| ty.is_string() || ty.is_null();
+        let is_list = |ty: &DataType| matches!(ty, DataType::List(item) if is_text(item.data_type())) || ty.is_null();
+        match (self, args) {
+            (Tokens::Tokenize, args) if args.iter().all(is_text) => Ok(words()),
+            (Tokens::Ngrams, [list, n]) if is_list(list) && n.is_integer() => Ok(words()),
+            (Tokens::RemoveStopWords, [list, name]) if is_list(list) && is_text(name) => Ok(words()),
+            (Tokens::Tokenize, _) => {
+                plan_err!("tokenize takes a text, and a pattern if words are others: tokenize(text, '\\w+')")
+            }
+            (Tokens::Ngrams, _) => plan_err!("ngrams takes a list of words and a whole number: ngrams(tokenize(text), 2)"),
+            (Tokens::RemoveStopWords, _) => {
+                plan_err!("remove_stop_words takes a list of words and a language: remove_stop_words(tokenize(text), 'english')")
+            }
+        }
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let all_one = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
+        let rows = if all_one { 1 } else { args.number_rows };
+        let arrays = args.args.iter().map(|arg| arg.to_array(rows)).collect::<Result<Vec<_>>>()?;
+        let found = match self {
+            Tokens::Tokenize => tokenize(&arrays)?,
+            Tokens::Ngrams => ngrams(&arrays)?,
+            Tokens::RemoveStopWords => remove_stop_words(&arrays)?,
+        };
+        if all_one { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?)) } else { Ok(ColumnarValue::Array(found)) }
+    }
+}
+
+/// Lists that grow by words.
+type Lists = ListBuilder<StringBuilder>;
+
+fn tokenize(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let texts = cast_strict(&args[0], &DataType::Utf8)?;
+    let patterns = args.get(1).map(|patterns| cast_strict(patterns, &DataType::Utf8)).transpose()?;
+    let patterns = patterns.as_ref().map(|patterns| patterns.as_string::<i32>());
+    let (mut ready, mut out) = (HashMap::<Option<&str>, Analyzer>::new(), Lists::new(StringBuilder::new()));
+    for (row, text) in texts.as_string::<i32>().iter().enumerate() {
+        let pattern = patterns.filter(|patterns| patterns.is_valid(row)).map(|patterns| patterns.value(row));
+        let Some(text) = text.filter(|_| pattern.is_some() == patterns.is_some()) else {
+            out.append_null();
+            continue;
+        };
+        let analyzer = match ready.entry(pattern) {
+            Entry::Occupied(there) => there.into_mut(),
+            Entry::Vacant(place) => {
+                let analysis = Analysis { pattern: pattern.map(str::to_owned), ..Analysis::default() };
+                place.insert(Analyzer::new(&analysis).map_err(|e| exec_datafusion_err!("tokenize: {e}"))?)
+            }
+        };
+        analyzer.terms(text, |word| out.values().append_value(word));
+        out.append(true);
+    }
+    Ok(Arc::new(out.finish()))
+}
+
+/// Gives each list with the second argument of its row; null where one of them is.
+fn lists(
+    list: &ArrayRef,
+    is_there: impl Fn(usize) -> bool,
+    mut each: impl FnMut(usize, &StringArray, &mut Lists) -> Result<()>,
+) -> Result<ArrayRef> {
+    let list = cast_strict(list, &words())?;
+    let (list, mut out) = (list.as_list::<i32>(), Lists::new(StringBuilder::new()));
+    for row in 0..list.len() {
+        let is_there = list.is_valid(row) && is_there(row);
+        if is_there {
+            each(row, list.value(row).as_string::<i32>(), &mut out)?;
+        }
+        out.append(is_there);
+    }
+    Ok(Arc::new(out.finish()))
+}
+
+fn ngrams(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let lengths = cast_strict(&args[1], &DataType::Int64)?;
+    let lengths = lengths.as_primitive::<Int64Type>();
+    lists(
+        &args[0],
+        |row| lengths.is_valid(row),
+        |row, words, out| {
+            let n = lengths.value(row);
+            if !(1..=i64::from(LONGEST)).contains(&n) {
+                return exec_err!("ngrams of {n} words: 1 to {LONGEST} are possible");
+            }
+            let words: Vec<&str> = words.iter().flatten().collect();
+            words.windows(n as usize).for_each(|run| out.values().append_value(run.join(" ")));
+            Ok(())
+        },
+    )
+}
+
+fn remove_stop_words(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let languages = cast_strict(&args[1], &DataType::Utf8)?;
+    let languages = languages.as_string::<i32>();
+    let mut normalized = HashMap::<&str, HashSet<Cow<'static, str>>>::new();
+    lists(
+        &args[0],
+        |row| languages.is_valid(row),
+        |row, words, out| {
+            let name = languages.value(row);
+            let Some(stop) = language(name) else { return exec_err!("there is no list of stop words for `{name}`") };
+            let stop = normalized.entry(name).or_insert_with(|| stop.iter().copied().map(to_nfc).collect());
+            let kept = words.iter().flatten().filter(|word| !stop.contains(&*to_nfc(&word.to_lowercase())));
+            kept.for_each(|word| out.values().append_value(word));
+            Ok(())
+        },
+    )
+}

@@ -1,0 +1,228 @@
+//! Files that are never opened, since a query excludes them by their partition values. The conditions stay in the query, and the
+//! engine that runs it judges them here, too. Columns and types of a folder are then those of the other files: where these leave a
+//! doubt, all are opened. Files of a Delta table are also skipped by the statistics in its log, and the log alone decides its schema.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array};
+use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
+use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::TreeNode;
+use datafusion::datasource::MemTable;
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
+use datafusion::physical_optimizer::pruning::{PruningPredicateBuilder, PruningStatistics};
+use datafusion::physical_plan::collect;
+use futures::future::BoxFuture;
+use sheaf_job::{Param, Table};
+
+use crate::delta::LogStatistics;
+use crate::error::DataError;
+use crate::open_table::open_some;
+use crate::session::create_session;
+use crate::sql::mentions::{self, FILE, Mention};
+use crate::sql::{self, TableShape, ViewText};
+use crate::stores::Stores;
+use crate::table::{OpenTable, Partitions, planning_schema};
+use crate::types::{self, ColumnSpec};
+
+/// All that reads some tables.
+pub struct Question<'q> {
+    /// The text of the query.
+    pub sql: &'q str,
+    /// The views that the query may read.
+    pub views: &'q [ViewText],
+    /// The values of the parameters.
+    pub params: &'q BTreeMap<String, Param>,
+    /// The value of `now()`, in nanoseconds since 1970.
+    pub now_ns: i64,
+    /// Tables that something else reads, too.
+    pub whole: Vec<String>,
+}
+
+/// Tables by their names.
+type Opened = Vec<(String, OpenTable)>;
+
+/// Opens tables as far as a question needs their files.
+pub fn open_for<'a>(
+    stores: &'a Stores,
+    tables: &'a [&'a Table],
+    question: &'a Question<'a>,
+) -> BoxFuture<'a, Result<Opened, DataError>> {
+    // Boxed: planning twice over would else lie within the future of every caller.
+    Box::pin(async move {
+        let (mut open, mut pruned) = (Opened::new(), Vec::new());
+        for table in tables {
+            let sieve = Sieve::of(table, question);
+            let (some, left_out) = open_some(stores, table, sieve.as_ref()).await?;
+            if left_out > 0 {
+                pruned.push((open.len(), left_out));
+            }
+            open.push((table.name.clone(), some));
+        }
+        let is_enough = pruned.is_empty() || question.fits(stores, &open).await;
+        for (at, left_out) in pruned {
+            let (name, table) = &mut open[at];
+            if is_enough {
+                let all = left_out + table.files.len();
+                let told = format!("{left_out} of {all} files are not opened, since the query excludes their partitions");
+                table.warnings.push(format!("tables.{name}: {told}; they have no say in the types of columns"));
+            } else {
+                *table = super::open(stores, tables[at]).await?;
+            }
+        }
+        Ok(open)
+    })
+}
+
+impl Question<'_> {
+    /// Whether it is planned over these columns without a word: a division of whole numbers may be none over all files.
+    async fn fits(&self, stores: &Stores, open: &[(String, OpenTable)]) -> bool {
+        let mut shapes = Vec::new();
+        for (name, table) in open {
+            shapes.push(TableShape { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
+        }
+        let session = create_session(stores, self.now_ns);
+        let planned = sql::plan_question(&session, &shapes, self.views, self.sql, self.params, self.now_ns, "").await;
+        planned.is_ok_and(|query| query.warnings.is_empty() && session.state().optimize(&query.plan).is_ok())
+    }
+}
+
+/// Whether some files of a table say what its columns are: nothing is odd in them, each column has a value, none is one of the
+/// paths', and those of a model's training are there as they were.
+pub(super) fn stands_alone(open: &OpenTable, table: &Table, in_paths: &[ColumnSpec]) -> bool {
+    let has = |name: &str, kind: &str| open.columns.iter().chain(in_paths).any(|own| own.name == name && own.kind == kind);
+    open.warnings.is_empty()
+        && !open.facts.nulls(open.columns.len()).contains(&Some(open.rows()))
+        && in_paths.iter().all(|column| open.column(&column.name).is_none())
+        && table.types.iter().all(|(name, kind)| has(name, kind))
+}
+
+/// The files of these numbers.
+pub(super) fn only<T>(files: Vec<T>, passed: &BTreeSet<u64>) -> Vec<T> {
+    files.into_iter().zip(0_u64..).filter(|(_, at)| passed.contains(at)).map(|(file, _)| file).collect()
+}
+
+/// Returns whether a cast keeps values in order. The casts that comparisons insert do.
+fn preserves_order(from: &DataType, to: &DataType) -> bool {
+    let is_utc_time = |data_type: &DataType| match data_type {
+        DataType::Timestamp(_, zone) => zone.as_deref().is_none_or(|zone| zone == types::UTC),
+        other => *other == DataType::Date32,
+    };
+    (from.is_numeric() && to.is_numeric()) || (is_utc_time(from) && is_utc_time(to))
+}
+
+/// The conditions under which a question reads a table.
+pub(super) struct Sieve<'q> {
+    name: &'q str,
+    question: &'q Question<'q>,
+}
+
+impl<'q> Sieve<'q> {
+    fn of(table: &'q Table, question: &'q Question<'q>) -> Option<Self> {
+        (table.rules.finds_out() && !question.whole.contains(&table.name)).then_some(Self { name: &table.name, question })
+    }
+
+    /// Numbers of the files that some mention of the table may need, one at least; `None` where all are.
+    pub(super) async fn passed(&self, stores: &Stores, partitions: &Partitions) -> Option<BTreeSet<u64>> {
+        self.passed_with(stores, partitions, None).await
+    }
+
+    /// As [`Sieve::passed`], also using the statistics of a Delta table's log.
+    pub(super) async fn passed_with(
+        &self,
+        stores: &Stores,
+        partitions: &Partitions,
+        statistics: Option<&LogStatistics<'_>>,
+    ) -> Option<BTreeSet<u64>> {
+        let count = statistics.map_or(partitions.values.len(), LogStatistics::num_containers);
+        if count < 2 {
+            return None;
+        }
+        let columns = [statistics.map(LogStatistics::columns).unwrap_or_default(), partitions.columns.clone()].concat();
+        let mentions = mentions::of(self.name, &columns, statistics.is_some(), self.question.views, self.question.sql)?;
+        let files = self.files(partitions).map(|files| [files]);
+        let mut passed = BTreeSet::new();
+        for Mention { probes } in mentions {
+            let mut own: BTreeSet<u64> = (0..count as u64).collect();
+            for probe in probes {
+                // A condition that needs another column, or fails, excludes nothing.
+                let mut found = match &files {
+                    Some(files) => self.ask(stores, files, &probe).await,
+                    None => None,
+                };
+                if let (None, Some(statistics)) = (&found, statistics) {
+                    found = self.prune_by_statistics(stores, statistics, &probe).await;
+                }
+                if let Some(found) = found {
+                    own.retain(|at| found.contains(at));
+                }
+            }
+            passed.extend(own);
+        }
+        if passed.is_empty() {
+            passed.insert(0);
+        }
+        (passed.len() < count).then_some(passed)
+    }
+
+    /// A table with a row for each file: its partition values and its number.
+    fn files(&self, partitions: &Partitions) -> Option<TableShape> {
+        let (mut fields, mut columns) = (partitions.fields(), partitions.batch().ok()?.columns().to_vec());
+        let numbers: ArrayRef = Arc::new(UInt64Array::from_iter_values(0..partitions.values.len() as u64));
+        fields.push(Arc::new(Field::new(FILE, DataType::UInt64, false)));
+        columns.push(numbers);
+        let schema = Arc::new(Schema::new(fields));
+        let rows = RecordBatch::try_new(Arc::clone(&schema), columns).ok()?;
+        let provider: Arc<dyn TableProvider> = Arc::new(MemTable::try_new(Arc::clone(&schema), vec![vec![rows]]).ok()?);
+        Some(TableShape { name: self.name.to_owned(), schema, provider: Some(provider) })
+    }
+
+    async fn ask(&self, stores: &Stores, files: &[TableShape], probe: &str) -> Option<BTreeSet<u64>> {
+        let session = create_session(stores, self.question.now_ns);
+        let query =
+            sql::plan_without_bundles(&session, files, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
+        let plan = session.state().create_physical_plan(&query.plan).await.ok()?;
+        let mut found = BTreeSet::new();
+        for batch in collect(plan, session.task_ctx()).await.ok()? {
+            found.extend(batch.column(0).as_primitive_opt::<UInt64Type>()?.values().iter().copied());
+        }
+        Some(found)
+    }
+
+    /// Returns the files whose statistics allow a row that meets the probe's predicate, or `None` if they cannot decide it.
+    async fn prune_by_statistics(&self, stores: &Stores, statistics: &LogStatistics<'_>, probe: &str) -> Option<BTreeSet<u64>> {
+        // Plan the probe over an empty table, to get the predicate with the same coercions that the query will have.
+        let mut fields = planning_schema(&statistics.columns()).fields().to_vec();
+        fields.push(Arc::new(Field::new(FILE, DataType::UInt64, false)));
+        let schema = Arc::new(Schema::new(fields));
+        let provider: Arc<dyn TableProvider> = Arc::new(MemTable::try_new(Arc::clone(&schema), vec![Vec::new()]).ok()?);
+        let table = [TableShape { name: self.name.to_owned(), schema, provider: Some(provider) }];
+        let session = create_session(stores, self.question.now_ns);
+        let query =
+            sql::plan_without_bundles(&session, &table, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
+        let plan = session.state().optimize(&query.plan).ok()?;
+        let mut node = &plan;
+        let filter = loop {
+            match node {
+                LogicalPlan::Filter(filter) if matches!(*filter.input, LogicalPlan::TableScan(_)) => break filter,
+                other => node = *other.inputs().first()?,
+            }
+        };
+        let columns = filter.input.schema();
+        // Pruning applies a cast to the bounds, which is wrong for a cast that does not preserve the order.
+        let reorders = |expr: &Expr| match expr {
+            Expr::Cast(Cast { expr: input, .. }) | Expr::TryCast(TryCast { expr: input, .. }) => {
+                Ok(!preserves_order(&input.get_type(columns.as_ref())?, &expr.get_type(columns.as_ref())?))
+            }
+            _ => Ok(false),
+        };
+        if filter.predicate.exists(reorders).ok()? {
+            return None;
+        }
+        let predicate = session.create_physical_expr(filter.predicate.clone(), columns).ok()?;
+        let pruning = PruningPredicateBuilder::new().with_file_schema(Arc::clone(columns.inner())).try_build(predicate).ok()?;
+        let may_match = pruning.prune(statistics).ok()?;
+        Some((0..).zip(may_match).filter_map(|(file, may_match)| may_match.then_some(file)).collect())
+    }
+}

@@ -1,0 +1,194 @@
+//! The optimizer's rules, and what has to be held back of them: one splits an aggregate into sums of sums, of which each would
+//! be rounded; one pushes constant filters below aggregates over all rows. Filters are kept from estimates that go wrong.
+
+mod cast_unwrapping;
+pub(crate) mod dependencies;
+pub(crate) mod restore;
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, Operator, try_cast};
+use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+
+use crate::deadline::DeadlineRule;
+
+/// Name of the rule that pushes filters down.
+const PUSHES_FILTERS: &str = "push_down_filter";
+
+type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+type Rules = Vec<Rule>;
+
+/// The same rules in their order, with [`ExactBesideDistinct`] in place of the rule that it holds back. Each checks the
+/// planning deadline.
+pub fn exact(rules: Rules) -> Rules {
+    let held_back = SingleDistinctToGroupBy::new();
+    let replace = |rule: Rule| -> Rule {
+        match rule.name() {
+            name if name == held_back.name() => Arc::new(ExactBesideDistinct(SingleDistinctToGroupBy::new())),
+            cast_unwrapping::SIMPLIFIER => Arc::new(cast_unwrapping::ExactCastUnwrapping(rule)),
+            PUSHES_FILTERS => Arc::new(AboveTotals(rule)),
+            name if dependencies::CONSUMERS.contains(&name) => Arc::new(dependencies::WithTrueDependencies(rule)),
+            _ => rule,
+        }
+    };
+    rules.into_iter().map(|rule| Arc::new(DeadlineRule(replace(rule))) as Rule).collect()
+}
+
+/// `sum(y), count(DISTINCT x)` becomes sums of `y` for each `x`, and then a sum of these: right for integers and
+/// decimals. A sum of floats would be rounded once for each `x` and once more, so aggregates with one stay whole.
+#[derive(Debug)]
+struct ExactBesideDistinct(SingleDistinctToGroupBy);
+
+impl OptimizerRule for ExactBesideDistinct {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        match &plan {
+            LogicalPlan::Aggregate(aggregate) if sums_floats(aggregate)? => Ok(Transformed::no(plan)),
+            LogicalPlan::Aggregate(aggregate) => {
+                // A sum of sums of decimals has ten more digits than what stands above it was planned for.
+                let before = Arc::clone(&aggregate.schema);
+                self.0.rewrite(plan, config)?.map_data(|plan| restore::columns(plan, &before))
+            }
+            _ => self.0.rewrite(plan, config),
+        }
+    }
+}
+
+/// An aggregate over all rows has a row also where nothing passes below it. So a filter above it stays there; a constant one
+/// would be pushed through.
+#[derive(Debug)]
+struct AboveTotals(Rule);
+
+impl OptimizerRule for AboveTotals {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        let pushed = match &plan {
+            LogicalPlan::Filter(filter) if has_total(&filter.input) => Transformed::no(plan),
+            _ => self.0.rewrite(plan, config)?,
+        };
+        pushed.transform_data(|plan| {
+            let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };
+            let schema = Arc::clone(filter.input.schema());
+            plan.map_expressions(|condition| unestimated(condition, &schema))
+        })
+    }
+}
+
+/// The same condition in words from which the engine draws no bounds of columns, where it would draw wrong ones. It undoes
+/// casts and divisions as if they cut nothing off: by `x / 5 = 1` it takes `x` for constant, and leaves out a sort by it.
+fn unestimated(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    use Operator as O;
+    let Expr::BinaryExpr(binary) = &condition else { return Ok(Transformed::no(condition)) };
+    match binary.op {
+        O::And => condition.map_children(|term| unestimated(term, schema)),
+        O::Eq | O::Lt | O::LtEq | O::Gt | O::GtEq if !condition.contains_outer() => {
+            let is_time = |expr: &Expr| matches!(expr.get_type(schema), Ok(DataType::Timestamp(..)));
+            // Row groups are still skipped by this one.
+            let condition = condition.map_children(|side| match side {
+                Expr::Cast(cast) if *cast.field.data_type() == DataType::Date32 && is_time(&cast.expr) => {
+                    Ok(Transformed::yes(try_cast(*cast.expr, DataType::Date32)))
+                }
+                other => Ok(Transformed::no(other)),
+            })?;
+            let cuts = condition.data.exists(|expr| Ok(cuts_off(expr, schema)))?;
+            Ok(if cuts { Transformed::yes(condition.data.is_true()) } else { condition })
+        }
+        _ => Ok(Transformed::no(condition)),
+    }
+}
+
+/// Whether it gives the same for a range of values.
+fn cuts_off(expr: &Expr, schema: &DFSchema) -> bool {
+    match expr {
+        Expr::BinaryExpr(binary) => binary.op == Operator::Divide && expr.get_type(schema).is_ok_and(|kind| kind.is_integer()),
+        Expr::Cast(cast) => match (cast.expr.get_type(schema), cast.field.data_type()) {
+            (Ok(DataType::Timestamp(from, _)), DataType::Timestamp(to, _)) => *to < from,
+            (Ok(DataType::Timestamp(..)), _) => true,
+            (Ok(from), to) => from.is_floating() && *to != DataType::Float64,
+            (Err(_), _) => false,
+        },
+        _ => false,
+    }
+}
+
+/// Whether it is an aggregate with a row for all rows together, or filters of one: the rule merges those and goes on by itself.
+fn has_total(plan: &LogicalPlan) -> bool {
+    if let LogicalPlan::Filter(filter) = plan {
+        return has_total(&filter.input);
+    }
+    let LogicalPlan::Aggregate(aggregate) = plan else { return false };
+    aggregate.group_expr.is_empty() || matches!(aggregate.group_expr[..], [Expr::GroupingSet(_)])
+}
+
+/// Whether it has a sum over all rows, not over distinct values, that is a float.
+fn sums_floats(aggregate: &Aggregate) -> Result<bool> {
+    for expr in &aggregate.aggr_expr {
+        if let Expr::AggregateFunction(call) = expr
+            && call.func.name() == "sum"
+            && !call.params.distinct
+            && expr.get_type(aggregate.input.schema())?.is_floating()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use crate::session::create_session;
+    use datafusion::optimizer::Optimizer;
+    use datafusion::prelude::SessionContext;
+
+    use super::*;
+    use crate::stores::{StoreOptions, Stores};
+
+    async fn plan(sql: &str) -> String {
+        let session: SessionContext = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+        let frame = session.sql(&format!("{sql} FROM (VALUES (1, 2, 0.5), (1, 3, 1.5)) AS v (g, x, y) GROUP BY g")).await;
+        frame.unwrap().into_optimized_plan().unwrap().display_indent().to_string()
+    }
+
+    #[tokio::test]
+    async fn sums_of_floats_are_not_split_and_others_are() {
+        let whole = plan("SELECT sum(y), count(DISTINCT x)").await;
+        assert_eq!(whole.matches("Aggregate:").count(), 1, "{whole}");
+        for split in ["SELECT sum(g), count(DISTINCT x)", "SELECT max(y), count(DISTINCT x)", "SELECT sum(DISTINCT y)"] {
+            let split = plan(split).await;
+            assert_eq!(split.matches("Aggregate:").count(), 2, "{split}");
+        }
+    }
+
+    /// Under another name the rule would come back unseen.
+    #[test]
+    fn the_rules_that_are_held_back_are_among_the_rules() {
+        let names = |rules: &Rules| rules.iter().map(|rule| rule.name().to_owned()).collect::<Vec<_>>();
+        let usual = Optimizer::default().rules;
+        let ours = exact(usual.clone());
+        assert_eq!(names(&usual), names(&ours));
+        let replaced = ours.iter().filter(|rule| format!("{rule:?}").starts_with("ExactBesideDistinct"));
+        assert_eq!(replaced.count(), 1);
+        assert!(ours.iter().any(|rule| format!("{rule:?}").starts_with("AboveTotals")));
+        assert!(ours.iter().any(|rule| format!("{rule:?}").starts_with("ExactCastUnwrapping")));
+        assert!(dependencies::CONSUMERS.iter().all(|name| names(&usual).iter().any(|rule| rule == name)));
+    }
+}

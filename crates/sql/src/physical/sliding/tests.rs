@@ -1,0 +1,241 @@
+//! The same rows as DataFusion's own operators give.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow::compute::concat_batches;
+use arrow::util::pretty::pretty_format_batches;
+use datafusion::common::{DataFusionError, Result};
+use datafusion::datasource::MemTable;
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::{MemoryPool, MemoryReservation};
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::physical_plan::{ExecutionPlan, collect, collect_partitioned, displayable};
+use datafusion::prelude::{SessionConfig, SessionContext};
+use sheaf_job::file::{Overrides, Source, read};
+
+use super::super::quick;
+use super::swept::CONSUMER;
+use crate::session::create_session;
+use crate::sql::{TableShape, plan};
+use crate::stores::{StoreOptions, Stores};
+
+/// Rows of some keys, one of which has most; with nulls everywhere, equal times, NaN and infinities.
+fn rows(count: usize) -> RecordBatch {
+    let mut state = 9u64;
+    let mut draw = |most: u64| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) % most
+    };
+    let drawn: Vec<[u64; 5]> = (0..count).map(|_| [draw(40), draw(30_000), draw(400), draw(50), draw(7)]).collect();
+    let floats = drawn.iter().map(|d| match d[3] {
+        0 => None,
+        1 if d[2] < 20 => Some(f64::NAN),
+        2 if d[2] < 20 => Some(f64::INFINITY),
+        _ => Some(d[2] as f64 / 7.0 - 20.0),
+    });
+    let columns: [(&str, ArrayRef); 5] = [
+        ("k", Arc::new(drawn.iter().map(|d| (d[0] > 0).then(|| d[0].saturating_sub(25) as i64)).collect::<Int64Array>())),
+        (
+            "t",
+            Arc::new(
+                drawn.iter().map(|d| (d[4] > 0).then_some(d[1] as i64 * 600_000_000)).collect::<TimestampMicrosecondArray>(),
+            ),
+        ),
+        ("x", Arc::new(floats.collect::<Float64Array>())),
+        ("n", Arc::new(drawn.iter().map(|d| (d[3] > 3).then_some(d[2] as i64 - 150)).collect::<Int64Array>())),
+        ("s", Arc::new(drawn.iter().map(|d| (d[3] > 5).then(|| format!("s{}", d[2] % 90))).collect::<StringArray>())),
+    ];
+    RecordBatch::try_from_iter_with_nullable(columns.map(|(name, column)| (name, column, true))).unwrap()
+}
+
+fn session(batch: &RecordBatch) -> (SessionContext, TableShape) {
+    let pieces = (0..batch.num_rows()).step_by(700).map(|at| batch.slice(at, 700.min(batch.num_rows() - at))).collect();
+    let table = Arc::new(MemTable::try_new(batch.schema(), vec![pieces]).unwrap());
+    let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+    (session, TableShape { name: "t".into(), schema: batch.schema(), provider: Some(table) })
+}
+
+/// What both ways give, and whether ours was taken.
+async fn both(batch: &RecordBatch, calls: &str) -> (String, String, bool) {
+    asked(batch, &format!("SELECT *, {calls} FROM t")).await
+}
+
+async fn asked(batch: &RecordBatch, sql: &str) -> (String, String, bool) {
+    let (session, table) = session(batch);
+    let query = plan(&session, &[table], &[], sql, &Default::default(), 0, "sql").await.unwrap();
+    let theirs = session.state().create_physical_plan(&query.plan).await.unwrap();
+    let ours = quick(Arc::clone(&theirs)).unwrap();
+    let taken = displayable(ours.as_ref()).indent(false).to_string().contains("SlidingExec");
+    let mut shown = Vec::new();
+    for plan in [theirs, ours] {
+        let schema = plan.schema();
+        let batches = collect(plan, session.task_ctx()).await.unwrap();
+        let whole = concat_batches(&schema, &batches).unwrap();
+        let mut lines: Vec<String> = pretty_format_batches(&[whole]).unwrap().to_string().lines().map(str::to_owned).collect();
+        lines.sort();
+        shown.push(lines.join("\n"));
+    }
+    let ours = shown.pop().unwrap();
+    (shown.pop().unwrap(), ours, taken)
+}
+
+const CALLS: &str = "count(x) OVER w, sum(x) OVER w, avg(x) OVER w, min(x) OVER w, max(x) OVER w, sum(n) OVER w, max(n) OVER w, \
+                     min(t) OVER w, min(s) OVER w, max(s) OVER w, count(*) OVER w";
+
+/// DataFusion takes long for these.
+const DISTINCT: &str = "count(DISTINCT x) OVER w, count(DISTINCT n) OVER w, count(DISTINCT s) OVER w";
+
+#[tokio::test]
+async fn frames_give_what_datafusion_gives() {
+    // More rows than are taken at a time; a tenth of them where frames are many.
+    let (many, some) = (rows(9_000), rows(2_000));
+    for (batch, window) in [
+        (&many, "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW"),
+        (&many, "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"),
+        (
+            &some,
+            "PARTITION BY k ORDER BY t NULLS FIRST RANGE BETWEEN INTERVAL '20 days' PRECEDING AND INTERVAL '2 days' PRECEDING",
+        ),
+        (&some, "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND INTERVAL '90 minutes' PRECEDING"),
+        (&some, "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '1 day' PRECEDING AND INTERVAL '1 day' PRECEDING"),
+        (&some, "ORDER BY n RANGE BETWEEN 5 PRECEDING AND 2 PRECEDING"),
+        (&some, "ORDER BY t RANGE BETWEEN CURRENT ROW AND CURRENT ROW"),
+        (&some, "PARTITION BY s, k ORDER BY t, n, x ROWS BETWEEN 6 PRECEDING AND 1 PRECEDING"),
+        (&some, "PARTITION BY k ORDER BY t, n, x, s ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"),
+    ] {
+        let calls = if batch.num_rows() == some.num_rows() { format!("{CALLS}, {DISTINCT}") } else { CALLS.to_owned() };
+        let calls = calls.replace("OVER w", &format!("OVER ({window})"));
+        let (theirs, ours, taken) = both(batch, &calls).await;
+        assert!(taken, "{window}");
+        if theirs != ours {
+            let odd = theirs.lines().zip(ours.lines()).find(|(theirs, ours)| theirs != ours).unwrap();
+            panic!("{window}\ntheirs {}\nours   {}", odd.0, odd.1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn rows_that_are_marked_get_what_all_would() {
+    let batch = rows(9_000);
+    for window in [
+        "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW",
+        "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND INTERVAL '3 days' PRECEDING",
+        "ORDER BY t RANGE BETWEEN INTERVAL '12 hours' PRECEDING AND CURRENT ROW",
+    ] {
+        let calls = "count(x) OVER w, sum(x) OVER w, max(s) OVER w".replace("OVER w", &format!("OVER ({window})"));
+        let sql =
+            format!("SELECT * FROM (SELECT *, {calls} FROM (SELECT *, n % 20 = 7 AND x > 3 AS marked FROM t)) WHERE marked");
+        let (theirs, ours, taken) = asked(&batch, &sql).await;
+        assert!(taken && theirs.lines().count() > 100, "{window}");
+        assert!(theirs == ours, "{window}");
+    }
+}
+
+#[tokio::test]
+async fn other_windows_are_left_alone() {
+    let batch = rows(50);
+    for call in [
+        "sum(x) OVER (PARTITION BY k ORDER BY t DESC RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW)",
+        "sum(x) OVER (PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '1 month' PRECEDING AND CURRENT ROW)",
+        "sum(x) OVER (PARTITION BY k ORDER BY t RANGE BETWEEN CURRENT ROW AND INTERVAL '7 days' FOLLOWING)",
+        "sum(x) OVER (PARTITION BY k)",
+        "rank() OVER (PARTITION BY k ORDER BY t)",
+        "stddev(x) OVER (PARTITION BY k ORDER BY t)",
+    ] {
+        let (theirs, ours, taken) = both(&batch, call).await;
+        assert!(!taken && theirs == ours, "{call}");
+    }
+}
+
+/// Memory without end for all but rows that are gathered for windows.
+#[derive(Debug)]
+struct Stingy {
+    most_bytes: usize,
+    /// Whether a sort has asked.
+    sorted: AtomicBool,
+}
+
+impl fmt::Display for Stingy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl MemoryPool for Stingy {
+    fn name(&self) -> &str {
+        "stingy"
+    }
+
+    fn grow(&self, _: &MemoryReservation, _: usize) {}
+
+    fn shrink(&self, _: &MemoryReservation, _: usize) {}
+
+    fn try_grow(&self, held: &MemoryReservation, more: usize) -> Result<()> {
+        self.sorted.fetch_or(held.consumer().name().starts_with("ExternalSorter"), Ordering::Relaxed);
+        match held.consumer().name() == CONSUMER && held.size() + more > self.most_bytes {
+            true => Err(DataFusionError::ResourcesExhausted("no more".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    fn reserved(&self) -> usize {
+        0
+    }
+}
+
+/// The plan of a section `history` for two tasks. Some rows are at the very time of an event, some are there twice.
+async fn history(section: &str) -> Arc<dyn ExecutionPlan> {
+    let tables = "{r: {path: r.parquet, time: t}, e: {path: e.parquet, time: t}}";
+    let text = format!("version: 1\nname: h\ntables: {tables}\nhistory: {{rows: r, {section}}}\nwrite: {{prepared: out/}}\n");
+    let job = read(&Source::from_bytes("job.yaml", text.as_bytes()).unwrap(), &Overrides::default()).unwrap().job;
+    let sql = job.tables.last().unwrap().sql.as_deref().unwrap();
+    let all = rows(1_500);
+    let (_, asking) = session(&concat_batches(&all.schema(), &[all.slice(0, 200), all.slice(90, 20)]).unwrap());
+    let (context, events) = session(&all.slice(100, 1_400));
+    let tables = [TableShape { name: "r".into(), ..asking }, TableShape { name: "e".into(), ..events }];
+    let query = plan(&context, &tables, &[], sql, &Default::default(), 0, "sql").await.unwrap();
+    let mut state = context.state();
+    state.config_mut().options_mut().execution.target_partitions = 2;
+    state.create_physical_plan(&query.plan).await.unwrap()
+}
+
+/// The keys and times of each task in their order, all rows in none, and whether a sort ran.
+async fn given(plan: Arc<dyn ExecutionPlan>, by: &[usize], most_bytes: usize) -> (Vec<RecordBatch>, Vec<String>, bool) {
+    let pool = Arc::new(Stingy { most_bytes, sorted: AtomicBool::new(false) });
+    let runtime = RuntimeEnvBuilder::new().with_memory_pool(Arc::<Stingy>::clone(&pool)).build_arc().unwrap();
+    let context = TaskContext::default().with_runtime(runtime).with_session_config(SessionConfig::new().with_batch_size(100));
+    let schema = plan.schema();
+    let tasks = collect_partitioned(plan, Arc::new(context)).await.unwrap();
+    let tasks: Vec<RecordBatch> = tasks.iter().map(|batches| concat_batches(&schema, batches).unwrap()).collect();
+    let mut lines: Vec<String> = pretty_format_batches(&tasks).unwrap().to_string().lines().map(str::to_owned).collect();
+    lines.sort();
+    (tasks.iter().map(|task| task.project(by).unwrap()).collect(), lines, pool.sorted.load(Ordering::Relaxed))
+}
+
+#[tokio::test]
+async fn histories_are_swept_or_sorted_to_what_datafusion_gives() {
+    for (section, by) in [
+        // That of bench/history.
+        ("by: k, windows: [7d, 30d, 90d], e: {count: true, sum: x, max: x}", vec![0, 1]),
+        ("by: s, windows: [30d, all], e: {mean: [x, n], sum: n, distinct: k, last: n, since: true}", vec![4, 1]),
+        // Whole numbers and times, whose sums are all finite; no frame reaches all events.
+        ("by: k, windows: [12h, 3d], e: {count: true, mean: n, min: [n, t, x], max: [n, t, x], sum: n}", vec![0, 1]),
+        ("by: [s, k], windows: [90d], e: {min: x, lag: {n: [1d]}}", vec![4, 0, 1]),
+    ] {
+        let (order, lines, _) = given(history(section).await, &by, 0).await;
+        assert!(lines.len() > 220, "{section}");
+        for most_bytes in [usize::MAX, 50_000] {
+            let ours = quick(history(section).await).unwrap();
+            let shown = displayable(ours.as_ref()).indent(false).to_string();
+            assert!(shown.contains("SweptExec") && shown.contains("ShiftedExec") && !shown.contains("SortExec"), "{shown}");
+            let found = given(ours, &by, most_bytes).await;
+            assert_eq!(found.0, order, "{section}");
+            assert_eq!(found.1, lines, "{section}");
+            assert_eq!(found.2, most_bytes != usize::MAX, "{section}");
+        }
+    }
+}

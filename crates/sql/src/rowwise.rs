@@ -1,0 +1,218 @@
+//! A row-wise query, compiled: which columns of the table it reads, and the filters and projections that turn a
+//! batch of them into prepared columns. Every worker compiles the same query to the same steps.
+
+mod bundled;
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array};
+use arrow::compute::{filter, filter_record_batch, prep_null_mask_filter};
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::common::{Column, DFSchema, DataFusionError};
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
+use datafusion::prelude::SessionContext;
+use sheaf_job::JobError;
+
+use crate::batches::{batch, cast_strict, prepared_schema};
+use crate::error::DataError;
+use crate::{sql, types};
+
+/// A compiled query.
+#[derive(Debug)]
+pub struct Rowwise {
+    /// Columns of the table that it reads, by index, in the order in which it takes them.
+    pub source: Vec<usize>,
+    input: SchemaRef,
+    steps: Vec<Step>,
+    /// Prepared columns that it gives.
+    pub schema: SchemaRef,
+}
+
+#[derive(Debug)]
+enum Step {
+    Filter(Arc<dyn PhysicalExpr>),
+    Project(Vec<Arc<dyn PhysicalExpr>>, SchemaRef),
+}
+
+/// What a batch became.
+#[derive(Debug)]
+pub struct Evaluated {
+    /// Prepared columns of the rows that were kept.
+    pub batch: RecordBatch,
+    /// Position of each kept row in the source batch.
+    pub kept: UInt32Array,
+}
+
+impl Rowwise {
+    /// Compiles a plan that [`sql::plan`] let through. `columns`: the prepared columns wanted, all if absent.
+    pub fn compile(
+        session: &SessionContext,
+        plan: &LogicalPlan,
+        columns: Option<&[String]>,
+        path: &str,
+    ) -> Result<Self, DataError> {
+        match bundled::find_table(plan) {
+            Some(table) => bundled::compile(session, plan, &table, columns, path),
+            None => Self::compile_columns(session, plan, columns, path),
+        }
+    }
+
+    /// Compiles the columns of a plan as they are. A bundle counts as one column.
+    fn compile_columns(
+        session: &SessionContext,
+        plan: &LogicalPlan,
+        columns: Option<&[String]>,
+        path: &str,
+    ) -> Result<Self, DataError> {
+        let failed = |e: DataFusionError| DataError::Job(JobError::at(path, sql::message(&e)));
+        if let Some(selection) = Self::select_from_scan(plan, columns, path)? {
+            return Ok(selection);
+        }
+        let plan = match columns {
+            None => plan.clone(),
+            Some(names) => narrow(plan, names).map_err(failed)?,
+        };
+        let plan = crate::deadline::optimize(session, &plan).map_err(failed)?;
+        let mut compiled = Self {
+            source: Vec::new(),
+            input: Arc::new(Schema::empty()),
+            steps: Vec::new(),
+            schema: prepared_schema(plan.schema().as_arrow(), path)?,
+        };
+        compiled.add(&plan, path).map_err(|e| match e {
+            Compile::Query(e) => failed(e),
+            Compile::Job(e) => DataError::Job(e),
+        })?;
+        Ok(compiled)
+    }
+
+    /// Compiles a bare table scan without DataFusion, which plans a projection in time quadratic in its width. Returns `None`
+    /// for any other plan.
+    fn select_from_scan(plan: &LogicalPlan, columns: Option<&[String]>, path: &str) -> Result<Option<Self>, JobError> {
+        let LogicalPlan::TableScan(scan) = plan else { return Ok(None) };
+        let Some(names) = columns.filter(|names| !names.is_empty()) else { return Ok(None) };
+        if scan.projection.is_some() || !scan.filters.is_empty() || scan.fetch.is_some() {
+            return Ok(None);
+        }
+        let table = scan.projected_schema.as_arrow();
+        let positions = types::index_by_name(table);
+        let source: Option<Vec<usize>> = names.iter().map(|name| positions.get(name.as_str()).copied()).collect();
+        let Some(source) = source else { return Ok(None) };
+        let selected = Schema::new(source.iter().map(|at| table.field(*at).clone()).collect::<Vec<_>>());
+        Ok(Some(Self { source, input: nullable(&selected), steps: Vec::new(), schema: prepared_schema(&selected, path)? }))
+    }
+
+    /// A query that takes columns as they are.
+    pub fn identity(source: Vec<usize>, schema: SchemaRef) -> Self {
+        Self { source, input: Arc::clone(&schema), steps: Vec::new(), schema }
+    }
+
+    /// True where rows may be dropped.
+    pub fn filters(&self) -> bool {
+        self.steps.iter().any(|s| matches!(s, Step::Filter(_)))
+    }
+
+    /// Computes the prepared columns of `rows` rows whose columns stand in the order of `source`, as the table types them.
+    pub fn evaluate(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<Evaluated, DataFusionError> {
+        let mut batch = batch(&self.input, columns, rows)?;
+        let mut kept = UInt32Array::from_iter_values(0..rows as u32);
+        for step in &self.steps {
+            match step {
+                Step::Filter(predicate) => {
+                    let mask = mask(predicate.as_ref(), &batch)?;
+                    batch = filter_record_batch(&batch, &mask)?;
+                    let rows = filter(&kept, &mask)?;
+                    kept = rows.as_any().downcast_ref::<UInt32Array>().expect("filter keeps the type").clone();
+                }
+                Step::Project(exprs, schema) => {
+                    let rows = batch.num_rows();
+                    let evaluate = |e: &Arc<dyn PhysicalExpr>| e.evaluate(&batch)?.into_array(rows);
+                    let columns = exprs.iter().map(evaluate).collect::<Result<Vec<_>, _>>()?;
+                    batch = crate::batches::batch(schema, columns, rows)?;
+                }
+            }
+        }
+        Ok(Evaluated { batch: as_prepared(&batch, &self.schema)?, kept })
+    }
+
+    fn add(&mut self, plan: &LogicalPlan, path: &str) -> Result<(), Compile> {
+        match plan {
+            LogicalPlan::SubqueryAlias(alias) => self.add(&alias.input, path),
+            LogicalPlan::Filter(node) => {
+                self.add(&node.input, path)?;
+                self.steps.push(Step::Filter(physical(&node.predicate, node.input.schema())?));
+                Ok(())
+            }
+            LogicalPlan::Projection(node) => {
+                self.add(&node.input, path)?;
+                let compile = |e: &Expr| physical(e, node.input.schema());
+                let exprs = node.expr.iter().map(compile).collect::<Result<Vec<_>, _>>()?;
+                self.steps.push(Step::Project(exprs, nullable(node.schema.as_arrow())));
+                Ok(())
+            }
+            LogicalPlan::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() => {
+                let all = scan.source.schema().fields().len();
+                self.source = scan.projection.clone().unwrap_or_else(|| (0..all).collect());
+                self.input = nullable(scan.projected_schema.as_arrow());
+                Ok(())
+            }
+            LogicalPlan::EmptyRelation(_) => Err(Compile::Job(
+                JobError::at(path, "the query gives no rows: its condition is never true").hint("change the WHERE clause"),
+            )),
+            other => Err(Compile::Query(DataFusionError::NotImplemented(format!("{} is not row-wise", other.display())))),
+        }
+    }
+}
+
+enum Compile {
+    Query(DataFusionError),
+    Job(JobError),
+}
+
+impl From<DataFusionError> for Compile {
+    fn from(error: DataFusionError) -> Self {
+        Compile::Query(error)
+    }
+}
+
+/// Rows of a query with the types that prepared rows have.
+pub fn as_prepared(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, DataFusionError> {
+    let cast = |(array, field): (&ArrayRef, &Arc<Field>)| cast_strict(array, field.data_type());
+    let columns = rows.columns().iter().zip(schema.fields()).map(cast).collect::<Result<Vec<_>, _>>()?;
+    batch(schema, columns, rows.num_rows())
+}
+
+fn mask(predicate: &dyn PhysicalExpr, batch: &RecordBatch) -> Result<BooleanArray, DataFusionError> {
+    let value = predicate.evaluate(batch)?.into_array(batch.num_rows())?;
+    let mask = value.as_any().downcast_ref::<BooleanArray>();
+    let mask = mask.ok_or_else(|| DataFusionError::Plan("the condition is not a truth value".to_owned()))?;
+    Ok(if mask.null_count() > 0 { prep_null_mask_filter(mask) } else { mask.clone() })
+}
+
+fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
+    create_physical_expr(expr, schema, &Default::default(), &PhysicalPlanningContext::default())
+}
+
+/// Keeps some columns of a plan; the optimiser then drops what only the others need.
+fn narrow(plan: &LogicalPlan, names: &[String]) -> Result<LogicalPlan, DataFusionError> {
+    let schema = plan.schema();
+    let positions = types::index_by_name(schema.as_arrow());
+    let column = |name: &String| {
+        let index = positions.get(name.as_str()).copied();
+        let index = index.ok_or_else(|| DataFusionError::Plan(format!("prepared column `{name}` not found")))?;
+        Ok(Expr::Column(Column::from(schema.qualified_field(index))))
+    };
+    let columns = names.iter().map(column).collect::<Result<Vec<_>, DataFusionError>>()?;
+    match columns.is_empty() {
+        // A projection without columns would leave nothing that knows the number of rows.
+        true => LogicalPlanBuilder::from(plan.clone()).project([datafusion::prelude::lit(true).alias("row")])?.build(),
+        false => LogicalPlanBuilder::from(plan.clone()).project(columns)?.build(),
+    }
+}
+
+fn nullable(schema: &Schema) -> SchemaRef {
+    let fields = schema.fields().iter().map(|f| Field::new(f.name(), f.data_type().clone(), true));
+    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}

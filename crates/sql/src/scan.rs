@@ -1,0 +1,325 @@
+//! Pinned tables as a query engine scans them: file scans of the engine's own kind over exactly the pinned files, so
+//! that a plan with them can be taken to any process with the same stores. Values are those of our own readers: same
+//! types, same nulls, same errors.
+//!
+//! * The path of each file holds its pin ([`pinned`]): a changed file is an error wherever it is read.
+//! * Parquet row groups are skipped by footers only where the query touches no float column: NaN is greater than all
+//!   numbers, and a footer's bounds leave it out. What is skipped depends on footers and query alone.
+//! * Delimited text is scanned as text, and `from_text` above the scan makes of it the values of our reader; the engine's own typed
+//!   scan reads numbers and times otherwise, and forgets the text that stands for null when a plan travels. Against our reader an
+//!   error names column and value, not file and record.
+
+mod facts;
+pub mod rows;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use arrow::array::{Array, AsArray};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use async_trait::async_trait;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::config::{CsvOptions as EngineCsv, TableParquetOptions};
+use datafusion::common::{DFSchema, DataFusionError, Result as QueryResult, ScalarValue, Statistics};
+use datafusion::datasource::TableType;
+use datafusion::datasource::empty::EmptyTable;
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::parquet::CachedParquetFileReaderFactory;
+use datafusion::datasource::physical_plan::{CsvSource, FileGroup, FileScanConfigBuilder, FileSource, ParquetSource};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::datasource::table_schema::TableSchema;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
+use datafusion::physical_expr::expressions::{Column, Literal};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::projection::ProjectionExec;
+use object_store::ObjectMeta;
+
+use self::facts::Known;
+use crate::error::DataError;
+use crate::functions::from_text::{How, from_text};
+use crate::pin::PinnedFile;
+use crate::stores::Stores;
+use crate::table::{self, OpenTable, Partitions};
+use crate::types::{self, ColumnSpec};
+use crate::{formats, pinned};
+use sheaf_job::{CsvOptions, Format};
+
+/// A plan that gives the rows of files.
+type Scanned = QueryResult<Arc<dyn ExecutionPlan>>;
+
+/// What a query engine scans a pinned table by. Nothing is read yet.
+pub fn provider(stores: &Stores, name: &str, table: &OpenTable) -> Result<Arc<dyn TableProvider>, DataError> {
+    let internal = |message: &str| DataError::internal(format!("table {name}"), message);
+    // A Delta table may have none.
+    let Some(first) = table.files.first() else {
+        return Ok(Arc::new(EmptyTable::new(table::planning_schema(&table.columns))));
+    };
+    let url = pinned::url(first)?;
+    let format = table.source.format().ok_or_else(|| internal("materialised rows are read by the shard reader"))?;
+    let files = table.files.iter().map(|file| located(stores, file, &url)).collect::<Result<Vec<_>, _>>()?;
+    Ok(Arc::new(Pinned {
+        name: name.to_owned(),
+        url,
+        files,
+        columns: table.columns.clone(),
+        schema: table::planning_schema(&table.columns),
+        format,
+        text: table.source.text().cloned().unwrap_or_default(),
+        known: facts::known(&table.facts, &table.columns, table.partitions.columns.len())?,
+        partitions: table.partitions.clone(),
+    }))
+}
+
+fn located(stores: &Stores, file: &PinnedFile, url: &ObjectStoreUrl) -> Result<ObjectMeta, DataError> {
+    match pinned::url(file)? == *url {
+        true => pinned::meta(stores, file),
+        false => Err(DataError::internal(&file.location, "the files of a table lie in several stores")),
+    }
+}
+
+/// A pinned table.
+#[derive(Debug, Clone)]
+struct Pinned {
+    name: String,
+    url: ObjectStoreUrl,
+    files: Vec<ObjectMeta>,
+    columns: Vec<ColumnSpec>,
+    schema: SchemaRef,
+    format: Format,
+    /// How fields are written, where they are text.
+    text: CsvOptions,
+    known: Known,
+    partitions: Partitions,
+}
+
+#[async_trait]
+impl TableProvider for Pinned {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn statistics(&self) -> Option<Statistics> {
+        Some(self.known.statistics.clone())
+    }
+
+    /// Conditions only skip files and row groups; they are evaluated above the scan all the same.
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> QueryResult<Vec<TableProviderFilterPushDown>> {
+        let skips =
+            |filter: &Expr| self.is_about_paths(filter) || (formats::of(self.format).skips_rows() && self.prunable(filter));
+        let answer = |filter: &&Expr| match skips(filter) {
+            true => TableProviderFilterPushDown::Inexact,
+            false => TableProviderFilterPushDown::Unsupported,
+        };
+        Ok(filters.iter().map(answer).collect())
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> QueryResult<Arc<dyn ExecutionPlan>> {
+        let columns = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+        table::check_readable(&self.columns, &columns, &format!("tables.{}", self.name))
+            .map_err(|e| DataFusionError::External(Box::new(e)))?;
+        let (about_paths, filters): (Vec<Expr>, Vec<Expr>) = filters.iter().cloned().partition(|f| self.is_about_paths(f));
+        let table = self.narrowed(state, about_paths)?;
+        match self.format {
+            Format::Parquet | Format::Delta => table.scan_parquet(state, columns, &filters, limit),
+            Format::Csv => table.scan_text(state, columns, limit),
+            Format::Json | Format::Arrow | Format::Avro | Format::Libsvm => table.scan_rows(state, self.format, columns, limit),
+        }
+    }
+}
+
+impl Pinned {
+    /// Whether a condition is over columns that have one value in each file.
+    fn is_about_paths(&self, filter: &Expr) -> bool {
+        let columns = filter.column_refs();
+        let is_in_path = |name: &str| self.partitions.columns.iter().any(|column| column.name == name);
+        !filter.is_volatile() && !columns.is_empty() && columns.iter().all(|column| is_in_path(&column.name))
+    }
+
+    /// The table with those files alone for which such conditions hold; with one if there is none.
+    fn narrowed(&self, state: &dyn Session, conditions: Vec<Expr>) -> QueryResult<Cow<'_, Self>> {
+        let Some(condition) = conjunction(conditions) else { return Ok(Cow::Borrowed(self)) };
+        let files = self.partitions.batch()?;
+        let holds = state.create_physical_expr(condition, &DFSchema::try_from(files.schema())?)?.evaluate(&files)?;
+        let holds = holds.into_array(files.num_rows())?;
+        let mut kept: Vec<usize> =
+            (0..files.num_rows()).filter(|at| holds.is_valid(*at) && holds.as_boolean().value(*at)).collect();
+        if kept.is_empty() {
+            kept.push(0);
+        }
+        let mut table = self.clone();
+        table.files = kept.iter().map(|at| self.files[*at].clone()).collect();
+        table.partitions.values = kept.iter().map(|at| self.partitions.values[*at].clone()).collect();
+        table.known.statistics = table.known.statistics.to_inexact();
+        Ok(Cow::Owned(table))
+    }
+
+    /// Whole files by a source of ours.
+    fn scan_rows(&self, state: &dyn Session, format: Format, columns: Vec<usize>, limit: Option<usize>) -> Scanned {
+        let source = rows::RowSource::try_new(format, self.in_files(Arc::clone))?;
+        self.data_source(state, Arc::new(source), columns, limit)
+    }
+
+    /// Row groups by the engine's own source.
+    fn scan_parquet(
+        &self,
+        state: &dyn Session,
+        columns: Vec<usize>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> QueryResult<Arc<dyn ExecutionPlan>> {
+        let touched = filters.iter().flat_map(|filter| filter.column_refs()).map(|c| self.schema.index_of(&c.name));
+        let touched = touched.collect::<Result<BTreeSet<_>, _>>()?;
+        let prune = columns.iter().chain(&touched).all(|i| self.known.prunable[*i]);
+        let cache = state.runtime_env().cache_manager.get_file_metadata_cache();
+        let store = state.runtime_env().object_store(&self.url)?;
+        let by_name = columns_by_name(&self.columns);
+        let bytes = |name: &str| {
+            let column = by_name.get(name)?;
+            let kinds = [
+                (types::UNMARKED, DataType::Binary),
+                (types::UUID, DataType::FixedSizeBinary(16)),
+                (types::VECTOR, types::spark_vector()),
+            ];
+            kinds.into_iter().find(|(kind, _)| *kind == column.kind).map(|(_, stored)| stored)
+        };
+        let stored = |field: &Arc<Field>| match bytes(field.name()) {
+            Some(stored) => Arc::new(Field::new(field.name(), stored, true)),
+            None => Arc::clone(field),
+        };
+        let mut source = ParquetSource::new(self.in_files(stored))
+            .with_table_parquet_options(parquet_options(state, prune))
+            .with_parquet_file_reader_factory(Arc::new(CachedParquetFileReaderFactory::new(store, cache)));
+        if let Some(condition) = conjunction(filters.iter().cloned()).filter(|_| prune) {
+            let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
+            source = source.with_predicate(state.create_physical_expr(condition, &schema)?);
+        }
+        let any = columns.iter().any(|column| bytes(self.schema.field(*column).name()).is_some());
+        let scan = self.data_source(state, Arc::new(source), columns.clone(), limit)?;
+        if any { self.values(state, scan, columns, |name| bytes(name).map(|_| CsvOptions::default())) } else { Ok(scan) }
+    }
+
+    /// Text columns, and above them what they mean.
+    fn scan_text(&self, state: &dyn Session, columns: Vec<usize>, limit: Option<usize>) -> QueryResult<Arc<dyn ExecutionPlan>> {
+        let options = &self.text;
+        let text = |field: &Arc<Field>| Arc::new(Field::new(field.name(), DataType::Utf8, true));
+        let engine = EngineCsv {
+            has_header: Some(options.header),
+            delimiter: options.delimiter.map_or(b',', |delimiter| delimiter as u8),
+            quote: options.quote.map_or(b'"', |quote| quote as u8),
+            escape: options.escape.map(|escape| escape as u8),
+            comment: options.comment.map(|comment| comment as u8),
+            newlines_in_values: Some(!self.known.splittable),
+            ..EngineCsv::default()
+        };
+        let source = Arc::new(CsvSource::new(self.in_files(text)).with_csv_options(engine));
+        let scan = self.data_source(state, source, columns.clone(), limit)?;
+        let in_files = columns_by_name(&self.columns[..self.columns.len() - self.partitions.columns.len()]);
+        let is_read = |name: &str| {
+            let column = in_files.get(name);
+            column.is_some_and(|column| types::parse(&column.kind) != Some(DataType::Utf8) || !options.null.is_empty())
+        };
+        if columns.is_empty() {
+            Ok(scan)
+        } else {
+            self.values(state, scan, columns, |name| is_read(name).then(|| options.clone()))
+        }
+    }
+
+    /// Columns of a scan; those that are text in a file written as `how` says are read as their types.
+    fn values(
+        &self,
+        state: &dyn Session,
+        scan: Arc<dyn ExecutionPlan>,
+        columns: Vec<usize>,
+        how: impl Fn(&str) -> Option<CsvOptions>,
+    ) -> QueryResult<Arc<dyn ExecutionPlan>> {
+        let (below, config) = (scan.schema(), Arc::new(state.config_options().clone()));
+        let value = |(at, column): (usize, usize)| {
+            let field = self.schema.field(column);
+            let text = Arc::new(Column::new(field.name(), at)) as Arc<dyn PhysicalExpr>;
+            let Some(csv) = how(field.name()) else { return Ok((text, field.name().clone())) };
+            let how = How { column: field.name().clone(), kind: types::name(field.data_type()), csv };
+            let how = serde_json::to_string(&how).map_err(|e| DataFusionError::External(Box::new(e)))?;
+            let arguments = vec![text, Arc::new(Literal::new(ScalarValue::Utf8(Some(how)))) as _];
+            let read = ScalarFunctionExpr::try_new(from_text(), arguments, &below, Arc::clone(&config))?;
+            Ok((Arc::new(read) as _, field.name().clone()))
+        };
+        let values = columns.into_iter().enumerate().map(value).collect::<QueryResult<Vec<_>>>()?;
+        Ok(Arc::new(ProjectionExec::try_new(values, scan)?))
+    }
+
+    /// The columns that stand in files, each as `read` has it, and those that stand in paths.
+    fn in_files(&self, read: impl Fn(&Arc<Field>) -> Arc<Field>) -> TableSchema {
+        let held = self.schema.fields().len() - self.partitions.columns.len();
+        let fields: Vec<_> = self.schema.fields()[..held].iter().map(read).collect();
+        TableSchema::builder(Arc::new(Schema::new(fields))).with_table_partition_cols(self.partitions.fields()).build()
+    }
+
+    fn data_source(
+        &self,
+        state: &dyn Session,
+        source: Arc<dyn FileSource>,
+        columns: Vec<usize>,
+        limit: Option<usize>,
+    ) -> QueryResult<Arc<dyn ExecutionPlan>> {
+        // In the order of the table; the engine's own split would sort by paths, which begin with pins.
+        let most = self.files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
+        let file = |(i, meta): (usize, &ObjectMeta)| PartitionedFile {
+            partition_values: self.partitions.values.get(i).cloned().unwrap_or_default(),
+            ..PartitionedFile::new_from_meta(meta.clone())
+        };
+        let files: Vec<PartitionedFile> = self.files.iter().enumerate().map(file).collect();
+        let groups = files.chunks(most).map(|files| FileGroup::new(files.to_vec())).collect();
+        // The CSV decoder clears a buffer for a whole batch of fields, however few rows the file has.
+        let text_rows = crate::text::batch_rows(self.columns.len());
+        let batch_size = (self.format == Format::Csv && text_rows < state.config().batch_size()).then_some(text_rows);
+        let config = FileScanConfigBuilder::new(self.url.clone(), source)
+            .with_batch_size(batch_size)
+            .with_file_groups(groups)
+            .with_statistics(self.known.statistics.clone())
+            .with_projection_indices(Some(columns))?
+            .with_limit(limit)
+            .build();
+        Ok(DataSourceExec::from_data_source(config))
+    }
+
+    /// True where a condition may skip row groups.
+    fn prunable(&self, filter: &Expr) -> bool {
+        let columns = filter.column_refs();
+        !filter.is_volatile()
+            && !columns.is_empty()
+            && columns.iter().all(|c| self.schema.index_of(&c.name).is_ok_and(|i| self.known.prunable[i]))
+    }
+}
+
+fn columns_by_name(columns: &[ColumnSpec]) -> HashMap<&str, &ColumnSpec> {
+    columns.iter().map(|column| (column.name.as_str(), column)).collect()
+}
+
+/// How Parquet files are read: times as our reader reads them, rows that are not asked for never skipped on a guess.
+fn parquet_options(state: &dyn Session, prune: bool) -> TableParquetOptions {
+    let mut global = state.config_options().execution.parquet.clone();
+    global.coerce_int96 = Some("us".to_owned());
+    global.coerce_int96_tz = None;
+    global.pushdown_filters = false;
+    global.pruning = prune;
+    global.enable_page_index = prune;
+    global.bloom_filter_on_read = prune;
+    TableParquetOptions { global, ..TableParquetOptions::default() }
+}

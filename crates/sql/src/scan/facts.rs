@@ -1,0 +1,108 @@
+//! What is known of a table's files before they are read: rows, estimates from Parquet footers, and what a reader
+//! may skip or split by. Only the number of rows is exact: an answer never comes from a footer's least and greatest
+//! values, which leave out NaN and may be cut.
+
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::stats::Precision;
+use datafusion::common::{ColumnStatistics, DataFusionError, Statistics};
+use datafusion::datasource::physical_plan::parquet::metadata::DFParquetMetadata;
+
+use crate::error::DataError;
+use crate::parquet_file::{FooterSummary, ParquetFile};
+use crate::table::Facts;
+use crate::types;
+use crate::types::ColumnSpec;
+
+/// What a scan may build on.
+#[derive(Debug, Clone)]
+pub(super) struct Known {
+    /// Rows of the table, exact; estimates of its columns.
+    pub(super) statistics: Statistics,
+    /// Columns by which row groups may be skipped: their least and greatest values in footers say what a comparison
+    /// needs. Floats do not (NaN is greater than all numbers, and no footer tells of it), nor do texts of old writers.
+    pub(super) prunable: Vec<bool>,
+    /// True where files may be read from any line on.
+    pub(super) splittable: bool,
+}
+
+/// What a scan of columns may build on. The last ones may stand in paths.
+pub(super) fn known(facts: &Facts, columns: &[ColumnSpec], in_paths: usize) -> Result<Known, DataError> {
+    let schema = types::schema(columns);
+    match facts {
+        Facts::Parquet(footers) if in_paths == 0 => of_parquet(footers, &schema),
+        Facts::Parquet(footers) => Ok(Known::rows_alone(footers.rows(), &schema, true)),
+        Facts::Rows { rows } => Ok(Known::rows_alone(*rows, &schema, true)),
+        Facts::Text { rows, splittable, .. } => Ok(Known::rows_alone(*rows, &schema, *splittable)),
+    }
+}
+
+impl Known {
+    /// Nothing but how many rows there are.
+    fn rows_alone(rows: u64, schema: &SchemaRef, splittable: bool) -> Self {
+        let num_rows = usize::try_from(rows).map_or(Precision::Absent, Precision::Exact);
+        let statistics = Statistics { num_rows, ..Statistics::new_unknown(schema) };
+        Self { statistics, prunable: vec![false; schema.fields().len()], splittable }
+    }
+}
+
+fn of_parquet(footers: &FooterSummary, schema: &SchemaRef) -> Result<Known, DataError> {
+    let known = footers.iter().map(|file| of_file(file, schema)).collect::<Result<Vec<_>, _>>();
+    let merged = known.and_then(|known| match known.is_empty() {
+        true => Ok(Statistics::new_unknown(schema)),
+        false => Statistics::try_merge_iter(&known, schema),
+    });
+    let mut statistics = merged.map_err(|e| DataError::internal("footers of Parquet files", e.strip_backtrace()))?;
+    if footers.iter().len() < footers.file_columns.len() {
+        extrapolate(&mut statistics, footers);
+    }
+    let prunable = schema.fields().iter().enumerate().map(|(i, field)| {
+        let is_ordered = !field.data_type().is_floating() && !field.data_type().is_null() && !field.data_type().is_nested();
+        is_ordered && footers.columns.get(i).is_some_and(|column| column.has_reliable_statistics)
+    });
+    Ok(Known { statistics, prunable: prunable.collect(), splittable: true })
+}
+
+/// Scales the statistics of the sampled footers up to the whole table. The bounds remain those of the sample.
+fn extrapolate(statistics: &mut Statistics, footers: &FooterSummary) {
+    let sampled_rows: u64 = footers.iter().flat_map(ParquetFile::row_groups).sum();
+    let factor = footers.rows() as f64 / sampled_rows as f64;
+    let scale = |size: Precision<usize>| match size.get_value() {
+        Some(size) if sampled_rows > 0 => Precision::Inexact((*size as f64 * factor) as usize),
+        _ => Precision::Absent,
+    };
+    statistics.num_rows = usize::try_from(footers.rows()).map_or(Precision::Absent, Precision::Exact);
+    statistics.total_byte_size = scale(statistics.total_byte_size);
+    for (column, summary) in statistics.column_statistics.iter_mut().zip(&footers.columns) {
+        column.byte_size = scale(column.byte_size);
+        column.null_count = summary.nulls.map_or(Precision::Absent, |nulls| Precision::Inexact(nulls as usize));
+        (column.sum_value, column.distinct_count) = (Precision::Absent, Precision::Absent);
+    }
+}
+
+/// Statistics of one file: rows exact, the rest as estimates where it can be trusted as such.
+fn of_file(file: &ParquetFile, schema: &SchemaRef) -> Result<Statistics, DataFusionError> {
+    let found = DFParquetMetadata::statistics_from_parquet_metadata(file.metadata(), schema)?;
+    let estimate = |(i, column): (usize, ColumnStatistics)| {
+        let (kind, stored) = (schema.field(i).data_type(), file.schema().field(i).data_type());
+        match kind {
+            DataType::Null => ColumnStatistics::new_unknown(),
+            // Bounds that would have to be cast first are left out.
+            _ if kind.is_floating() || kind != stored => without_bounds(column).to_inexact(),
+            _ => with_real_bounds(column).to_inexact(),
+        }
+    };
+    let column_statistics = found.column_statistics.into_iter().enumerate().map(estimate).collect();
+    Ok(Statistics { num_rows: found.num_rows, total_byte_size: found.total_byte_size.to_inexact(), column_statistics })
+}
+
+fn without_bounds(column: ColumnStatistics) -> ColumnStatistics {
+    ColumnStatistics { min_value: Precision::Absent, max_value: Precision::Absent, ..column }
+}
+
+/// A footer that says nothing gives null as a bound; old writers compared unsigned numbers with a sign, so that the least one may be
+/// above the greatest.
+fn with_real_bounds(column: ColumnStatistics) -> ColumnStatistics {
+    let bounds = column.min_value.get_value().zip(column.max_value.get_value());
+    let is_real = bounds.is_some_and(|(least, most)| !least.is_null() && !most.is_null() && least <= most);
+    if is_real { column } else { without_bounds(column) }
+}

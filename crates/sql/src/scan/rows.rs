@@ -1,0 +1,148 @@
+//! How the engine scans files that are read row by row: one file after the other, by the code of their format. The engine's plans
+//! have no place for such a scan, so it travels as one of Arrow files, and becomes itself again where it arrives.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{DataFusionError, Result};
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{
+    ArrowSource, FileOpenFuture, FileOpener, FileScanConfig, FileScanConfigBuilder, FileSource,
+};
+use datafusion::datasource::projection::{ProjectionOpener, SplitProjection};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::datasource::table_schema::TableSchema;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::physical_expr::projection::ProjectionExprs;
+use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
+use futures::{StreamExt, TryStreamExt};
+use object_store::ObjectStore;
+use sheaf_job::Format;
+
+use crate::formats::{self, FileBytes, RowFormat};
+use crate::pinned;
+
+/// Files of one format.
+#[derive(Clone)]
+pub(super) struct RowSource {
+    format: Format,
+    reader: &'static dyn RowFormat,
+    table: TableSchema,
+    projection: SplitProjection,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl RowSource {
+    /// Of a format that is read row by row.
+    pub(super) fn try_new(format: Format, table: TableSchema) -> Result<Self> {
+        let reader = formats::of(format).by_rows();
+        let reader = reader.ok_or_else(|| DataFusionError::Internal(format!("{} is not read by rows", format.title())))?;
+        let projection = SplitProjection::unprojected(&table);
+        Ok(Self { format, reader, table, projection, metrics: ExecutionPlanMetricsSet::new() })
+    }
+}
+
+impl FileSource for RowSource {
+    fn create_file_opener(&self, store: Arc<dyn ObjectStore>, config: &FileScanConfig, _: usize) -> Result<Arc<dyn FileOpener>> {
+        let schema = Arc::new(self.table.file_schema().project(&self.projection.file_indices)?);
+        let opener = Opener { reader: self.reader, url: config.object_store_url.clone(), store, schema };
+        ProjectionOpener::try_new(self.projection.clone(), Arc::new(opener), self.table.file_schema())
+    }
+
+    fn table_schema(&self) -> &TableSchema {
+        &self.table
+    }
+
+    fn with_batch_size(&self, _: usize) -> Arc<dyn FileSource> {
+        Arc::new(self.clone())
+    }
+
+    fn projection(&self) -> Option<&ProjectionExprs> {
+        Some(&self.projection.source)
+    }
+
+    fn metrics(&self) -> &ExecutionPlanMetricsSet {
+        &self.metrics
+    }
+
+    fn file_type(&self) -> &str {
+        self.format.name()
+    }
+
+    fn supports_repartitioning(&self) -> bool {
+        false
+    }
+
+    fn try_pushdown_projection(&self, projection: &ProjectionExprs) -> Result<Option<Arc<dyn FileSource>>> {
+        let merged = self.projection.source.try_merge(projection)?;
+        let projection = SplitProjection::new(self.table.file_schema(), &merged);
+        Ok(Some(Arc::new(Self { projection, ..self.clone() })))
+    }
+
+    fn apply_expressions(
+        &self,
+        see: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        for projected in self.projection.source.iter() {
+            if see(&projected.expr)? == TreeNodeRecursion::Stop {
+                return Ok(TreeNodeRecursion::Stop);
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    }
+}
+
+struct Opener {
+    reader: &'static dyn RowFormat,
+    url: ObjectStoreUrl,
+    store: Arc<dyn ObjectStore>,
+    /// Columns that are asked for.
+    schema: SchemaRef,
+}
+
+impl FileOpener for Opener {
+    fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
+        let (store, reader, schema) = (Arc::clone(&self.store), self.reader, Arc::clone(&self.schema));
+        let name = pinned::location(&self.url, &file.object_meta.location);
+        Ok(Box::pin(async move {
+            let bytes = FileBytes::of_object(store, file.object_meta, name.clone()).await?;
+            let rows = formats::rows(reader, name, bytes, schema);
+            Ok(rows.map_err(|error| DataFusionError::External(Box::new(error))).boxed())
+        }))
+    }
+}
+
+/// The scan of Arrow files as which a scan of ours travels, and the format of its files; `None` for other nodes.
+pub fn carried(node: &dyn ExecutionPlan) -> Option<(Format, Arc<dyn ExecutionPlan>)> {
+    let config = config(node)?;
+    let ours = config.file_source().downcast_ref::<RowSource>()?;
+    let carrier = ArrowSource::new_file_source(ours.table.clone());
+    Some((ours.format, over(config, &carrier, &ours.projection.source).ok()?))
+}
+
+/// The scan that [`carried`] made a scan of Arrow files of.
+///
+/// # Errors
+/// The node is none, or the format is not read row by row.
+pub fn arrived(node: &dyn ExecutionPlan, format: Format) -> Result<Arc<dyn ExecutionPlan>> {
+    let other = || DataFusionError::Internal(format!("{} is no scan of files", node.name()));
+    let config = config(node).ok_or_else(other)?;
+    let source = config.file_source();
+    let projection = source.projection().ok_or_else(other)?;
+    over(config, &RowSource::try_new(format, source.table_schema().clone())?, projection)
+}
+
+/// What a node scans, if it scans files.
+pub(crate) fn config(node: &dyn ExecutionPlan) -> Option<&FileScanConfig> {
+    let source: &dyn Any = node.downcast_ref::<DataSourceExec>()?.data_source().as_ref();
+    source.downcast_ref()
+}
+
+fn over(config: &FileScanConfig, source: &dyn FileSource, projection: &ProjectionExprs) -> Result<Arc<dyn ExecutionPlan>> {
+    let lost = || DataFusionError::Internal("a scan loses its columns".to_owned());
+    let source = source.try_pushdown_projection(projection)?.ok_or_else(lost)?;
+    Ok(DataSourceExec::from_data_source(FileScanConfigBuilder::from(config.clone()).with_source(source).build()))
+}

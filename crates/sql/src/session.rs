@@ -1,0 +1,95 @@
+//! The one place that builds DataFusion sessions: our stores, UTC, our functions, nothing that writes. A
+//! session plans queries; data is read by our own readers.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::common::{DataFusionError, Result as QueryResult};
+use datafusion::execution::SessionStateBuilder;
+use datafusion::execution::object_store::ObjectStoreRegistry;
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::optimizer::Optimizer;
+use datafusion::prelude::{SessionConfig, SessionContext};
+use object_store::ObjectStore;
+
+use crate::functions::known::{Known, list_functions};
+use crate::sql::bundles::{BundlePlanner, normalize_bundle, sort_key};
+use crate::stores::{StoreOptions, Stores};
+use crate::{functions, optimizer, physical, pinned, types};
+
+/// `x IS NOT FALSE` and its like never give null, and are said to in plans as they run: what an aggregate reads is not compared
+/// with what was planned.
+pub const UNCHECKED_NULLS: bool = true;
+
+/// A session whose clock stands at `now_ns` (nanoseconds since 1970, UTC). Names are case-sensitive as they
+/// are written.
+pub fn create_session(stores: &Stores, now_ns: i64) -> SessionContext {
+    let runtime = RuntimeEnvBuilder::new().with_object_store_registry(Arc::new(Registry(stores.clone()))).build_arc();
+    let runtime = runtime.expect("a runtime without disk or memory limits has nothing that can fail");
+    let state = SessionStateBuilder::new()
+        .with_config(config())
+        .with_runtime_env(runtime)
+        .with_default_features()
+        .with_table_factories(HashMap::new())
+        .with_file_formats(Vec::new())
+        .with_table_functions(HashMap::new())
+        .with_optimizer_rules(optimizer::exact(Optimizer::default().rules))
+        .with_physical_optimizer_rules(physical::rules())
+        .with_query_planner(Arc::new(BundlePlanner))
+        .build();
+    let context = SessionContext::new_with_state(state);
+    for function in functions::all(now_ns) {
+        context.register_udf(function);
+    }
+    context.register_udf(sort_key::tie_breaker());
+    context.register_udf(normalize_bundle());
+    let ours = [functions::extremes::min(), functions::extremes::max(), functions::only_value::only_row()];
+    let ours = ours.into_iter().chain([functions::ascending::array(), functions::ascending::string()]);
+    let ours = ours.chain([functions::percentile::percentile_cont()]);
+    for function in functions::aggregates().into_iter().chain(ours).chain(functions::significance::all()) {
+        context.register_udaf(Arc::unwrap_or_clone(function));
+    }
+    context
+}
+
+fn config() -> SessionConfig {
+    let mut config =
+        SessionConfig::new().with_target_partitions(1).with_repartition_file_scans(false).with_information_schema(false);
+    let options = config.options_mut();
+    options.execution.time_zone = Some(types::UTC.to_owned());
+    options.execution.enable_file_stream_work_stealing = false;
+    // Filters that grow while a query runs skip row groups by footers, which leave NaN out: `ORDER BY x DESC LIMIT n`
+    // lost rows so, as many as timing had it.
+    options.optimizer.enable_dynamic_filter_pushdown = false;
+    options.optimizer.enable_topk_dynamic_filter_pushdown = false;
+    options.optimizer.enable_join_dynamic_filter_pushdown = false;
+    options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
+    // As the query engine has it, so that one process and many plan the same: subqueries become joins.
+    options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+    options.sql_parser.enable_ident_normalization = false;
+    options.execution.skip_physical_aggregate_schema_check = UNCHECKED_NULLS;
+    config
+}
+
+/// Serves the configured stores and registers nothing of its own.
+#[derive(Debug)]
+struct Registry(Stores);
+
+impl ObjectStoreRegistry for Registry {
+    fn register_store(&self, _url: &url::Url, _store: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
+        None
+    }
+
+    fn get_store(&self, url: &url::Url) -> QueryResult<Arc<dyn ObjectStore>> {
+        let missing = || DataFusionError::Plan(format!("{url} is outside the allowed folders and prefixes"));
+        let store = if pinned::is_scheme(url.scheme()) { pinned::store(&self.0, url) } else { self.0.by_url(url) };
+        store.ok_or_else(missing)
+    }
+}
+
+/// All functions, by name.
+pub fn known() -> Vec<Known> {
+    let session = Stores::new(StoreOptions::default()).map(|stores| create_session(&stores, 0));
+    let Ok(session) = session else { return Vec::new() };
+    list_functions(&session.state())
+}

@@ -1,0 +1,115 @@
+//! Expands the bundles of a result above the optimized physical plan, so that no optimizer rule sees the wide rows.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::catalog::Session;
+use datafusion::common::{DFSchema, DFSchemaRef, Result, internal_err};
+use datafusion::execution::context::QueryPlanner;
+use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNodeCore};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
+
+use super::exec::{BatchLayout, BundleExec};
+use super::has_bundles;
+use crate::bundle_schema::columns_of;
+use crate::deadline;
+
+/// Returns the plan with each bundle of its result replaced by its columns. The returned plan must stay the root.
+///
+/// If `prepared` is set, the columns are also converted to the types of prepared rows. A plan without bundles is unchanged.
+pub fn expand(plan: LogicalPlan, prepared: bool) -> Result<LogicalPlan> {
+    if !has_bundles(plan.schema().as_arrow()) {
+        return Ok(plan);
+    }
+    let node = BundleExpansion::try_new(plan, prepared)?;
+    Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
+}
+
+/// Returns whether a node was added by [`expand`].
+pub fn is_expansion(node: &LogicalPlan) -> bool {
+    as_expansion(node).is_some()
+}
+
+fn as_expansion(node: &LogicalPlan) -> Option<&BundleExpansion> {
+    let LogicalPlan::Extension(extension) = node else { return None };
+    extension.node.as_any().downcast_ref()
+}
+
+fn layout(prepared: bool) -> BatchLayout {
+    if prepared { BatchLayout::Prepared } else { BatchLayout::Flat }
+}
+
+/// The root of a logical plan whose input has bundles.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct BundleExpansion {
+    input: LogicalPlan,
+    prepared: bool,
+    schema: DFSchemaRef,
+}
+
+impl BundleExpansion {
+    fn try_new(input: LogicalPlan, prepared: bool) -> Result<Self> {
+        let output = layout(prepared).output_schema(input.schema().as_arrow())?;
+        let qualifiers = input.schema().iter().flat_map(|(table, field)| vec![table.cloned(); columns_of(field).len()]);
+        let schema = Arc::new(DFSchema::from_field_specific_qualified_schema(qualifiers.collect(), &output)?);
+        Ok(Self { input, prepared, schema })
+    }
+}
+
+impl PartialOrd for BundleExpansion {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        (&self.input, self.prepared).partial_cmp(&(&other.input, other.prepared))
+    }
+}
+
+impl UserDefinedLogicalNodeCore for BundleExpansion {
+    fn name(&self) -> &str {
+        "ExpandBundles"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        Vec::new()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ExpandBundles: {} columns", self.schema.fields().len())
+    }
+
+    fn with_exprs_and_inputs(&self, _: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
+        let Some(input) = inputs.pop() else { return internal_err!("ExpandBundles has one input") };
+        // Every optimizer rule calls this, and few change the columns.
+        if input.schema() == self.input.schema() {
+            return Ok(Self { input, prepared: self.prepared, schema: Arc::clone(&self.schema) });
+        }
+        Self::try_new(input, self.prepared)
+    }
+}
+
+/// DataFusion's physical planner, with support for [`expand`] and with a deadline.
+#[derive(Debug)]
+pub(crate) struct BundlePlanner;
+
+#[async_trait]
+impl QueryPlanner for BundlePlanner {
+    async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+        let expansion = as_expansion(plan);
+        let input = expansion.map_or(plan, |expansion| &expansion.input);
+        let planner = DefaultPhysicalPlanner::default();
+        let operators = deadline::limit(planner.create_physical_plan(input, session)).await?;
+        match expansion {
+            Some(expansion) => Ok(Arc::new(BundleExec::try_new(operators, layout(expansion.prepared))?)),
+            None => Ok(operators),
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Finds the names that SQL texts use only as bare items of SELECT lists, or not at all.
+//!
+//! Names are counted among the tokens, so a use in any clause is noticed, also in one that this file does not know.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    Distinct, Expr, GroupByExpr, Ident, OrderByKind, Query, Select, SelectItem, Value, VisitorMut,
+};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+
+use crate::bundle_schema::PREFIX;
+use crate::sql::walk::walk;
+use crate::sql::{ViewText, text};
+
+/// The use of names in a query and its views.
+#[derive(Debug, Default)]
+pub(super) struct NameUsage {
+    /// The number of times that each word or string occurs.
+    pub(super) mentions: HashMap<String, usize>,
+    /// The runs of bare column names with the same qualifier in SELECT lists.
+    pub(super) lists: Vec<Vec<String>>,
+    /// Whether a SELECT list has a `*`.
+    pub(super) has_wildcard: bool,
+    /// The words of the texts that have a `*` or a window. Only such a text can depend on the order of the columns of a table
+    /// that it names: `*` returns them in that order, and a window breaks ties in it.
+    pub(super) order_sensitive: HashSet<String>,
+    /// The highest position in clauses such as `ORDER BY 3`, or 0.
+    pub(super) highest_position: usize,
+    /// Whether a `*` leaves columns out, which moves the others to lower positions.
+    has_exclusion: bool,
+}
+
+impl NameUsage {
+    /// Reads a query and its views. Returns `None` if one is invalid, or may refer to columns in a way that bundles would change.
+    pub(super) fn read(views: &[ViewText], query: &str) -> Option<Self> {
+        let mut usage = Self::default();
+        // The tables that a view has replaced. Later texts cannot read them.
+        let mut replaced = HashSet::new();
+        let views = views.iter().map(|view| (view.sql.as_str(), view.again.then_some(&view.name)));
+        for (sql, replaces) in views.chain([(query, None)]) {
+            let mut statement = text::parse(sql, "").ok().filter(|_| !sql.contains(PREFIX))?;
+            let had_wildcard = std::mem::take(&mut usage.has_wildcard);
+            if walk(&mut statement, &mut usage).is_break() {
+                return None;
+            }
+            let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().ok()?;
+            let has_window = tokens.iter().any(|token| matches!(token, Token::Word(word) if word.keyword == Keyword::OVER));
+            for token in tokens {
+                let name = match token {
+                    Token::Word(word) if word.keyword == Keyword::NATURAL => return None,
+                    Token::Word(word) => word.value,
+                    Token::SingleQuotedString(text) | Token::DoubleQuotedString(text) => text,
+                    _ => continue,
+                };
+                if (usage.has_wildcard || has_window) && !replaced.contains(&name) {
+                    usage.order_sensitive.insert(name.clone());
+                }
+                *usage.mentions.entry(name).or_default() += 1;
+            }
+            usage.has_wildcard |= had_wildcard;
+            replaced.extend(replaces.cloned());
+        }
+        (usage.highest_position == 0 || !usage.has_exclusion).then_some(usage)
+    }
+
+    /// Records a key of ORDER BY, GROUP BY or DISTINCT ON. Breaks at a parameter, whose value may be a position.
+    fn record_key(&mut self, mut key: &Expr) -> ControlFlow<()> {
+        while let Expr::Nested(inner) | Expr::UnaryOp { expr: inner, .. } = key {
+            key = inner;
+        }
+        let Expr::Value(value) = key else { return ControlFlow::Continue(()) };
+        match &value.value {
+            Value::Number(digits, _) => self.highest_position = self.highest_position.max(digits.parse().unwrap_or(0)),
+            Value::Placeholder(_) => return ControlFlow::Break(()),
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl VisitorMut for NameUsage {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if !query.pipe_operators.is_empty() {
+            return ControlFlow::Break(());
+        }
+        match query.order_by.as_ref().map(|order| &order.kind) {
+            Some(OrderByKind::Expressions(keys)) => keys.iter().try_for_each(|key| self.record_key(&key.expr)),
+            Some(OrderByKind::All(_)) => ControlFlow::Break(()),
+            None => ControlFlow::Continue(()),
+        }
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        // `FROM t` without SELECT means `SELECT * FROM t`.
+        self.has_wildcard |= select.projection.is_empty();
+        for item in &select.projection {
+            if let SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options) = item {
+                if options.opt_ilike.is_some() {
+                    return ControlFlow::Break(());
+                }
+                self.has_wildcard = true;
+                self.has_exclusion |= options.opt_exclude.is_some() || options.opt_except.is_some();
+            }
+        }
+        for run in select.projection.chunk_by(have_same_qualifier) {
+            self.lists.push(run.iter().filter_map(bare_column).map(|(name, _)| name.value.clone()).collect());
+        }
+        if let GroupByExpr::Expressions(keys, _) = &select.group_by {
+            keys.iter().try_for_each(|key| self.record_key(key))?;
+        }
+        match &select.distinct {
+            Some(Distinct::On(keys)) => keys.iter().try_for_each(|key| self.record_key(key)),
+            _ => ControlFlow::Continue(()),
+        }
+    }
+}
+
+/// Returns the name and the qualifier of an item such as `a` or `t.a`.
+pub(super) fn bare_column(item: &SelectItem) -> Option<(&Ident, &[Ident])> {
+    match item {
+        SelectItem::UnnamedExpr(Expr::Identifier(name)) => Some((name, &[][..])),
+        SelectItem::UnnamedExpr(Expr::CompoundIdentifier(parts)) if parts.len() == 2 => parts.split_last(),
+        _ => None,
+    }
+}
+
+/// Returns whether both items are bare columns with the same qualifier.
+pub(super) fn have_same_qualifier(first: &SelectItem, second: &SelectItem) -> bool {
+    let (Some((_, first)), Some((_, second))) = (bare_column(first), bare_column(second)) else { return false };
+    first.iter().map(|part| &part.value).eq(second.iter().map(|part| &part.value))
+}

@@ -1,0 +1,60 @@
+//! Plans the view of a `history` section for the actual types of its tables; see [`sheaf_job::history`].
+
+use std::borrow::Cow;
+
+use arrow::array::AsArray;
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Int64Type, TimeUnit};
+use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
+use sheaf_job::history::HistorySpec;
+use sheaf_job::{Job, JobError};
+
+use super::catalog::Scope;
+use crate::parquet_file::ParquetFile;
+use crate::table::{Facts, OpenTable};
+use crate::types;
+
+/// Returns the SQL to plan for a view, and warnings. Any view but a history keeps its SQL.
+pub(super) fn specialize_view<'a>(sql: &'a str, scope: &Scope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
+    let Some(spec) = HistorySpec::from_view(sql)? else { return Ok((Cow::Borrowed(sql), Vec::new())) };
+    let typed = spec.to_sql(&|table, column| {
+        let (_, schema) = scope.columns.iter().find(|(name, _)| name == table)?;
+        Some(schema.field_with_name(column).ok()?.data_type().clone())
+    })?;
+    Ok((Cow::Owned(typed.sql), typed.warnings))
+}
+
+/// Returns the warnings of a job's history about time zones and local midnights, which follow from Parquet footers.
+pub fn zone_warnings(job: &Job, tables: &[(String, OpenTable)]) -> Result<Vec<String>, JobError> {
+    let stored_type = |table: &str, column: &str| {
+        let (_, open) = tables.iter().find(|(name, _)| name == table)?;
+        let in_footer = match &open.facts {
+            Facts::Parquet(files) => files.first().and_then(|file| file.schema().field_with_name(column).ok()),
+            _ => None,
+        };
+        let declared = || types::parse(&open.columns.iter().find(|spec| spec.name == column)?.kind);
+        in_footer.map(|field| field.data_type().clone()).or_else(declared)
+    };
+    let bounds = |table: &str, column: &str| match tables.iter().find(|(name, _)| name == table).map(|(_, open)| &open.facts) {
+        Some(Facts::Parquet(files)) => {
+            files.iter().map(|file| read_time_bounds(file, column)).collect::<Option<Vec<_>>>().unwrap_or_default().concat()
+        }
+        _ => Vec::new(),
+    };
+    let mut warnings = Vec::new();
+    for sql in job.tables.iter().filter(|table| !table.again).filter_map(|table| table.sql.as_deref()) {
+        warnings.extend(HistorySpec::from_view(sql)?.iter().flat_map(|spec| spec.file_warnings(&stored_type, &bounds)));
+    }
+    Ok(warnings)
+}
+
+/// Returns the minimum and maximum of each row group of a timestamp column in seconds, as far as the footer has them.
+fn read_time_bounds(file: &ParquetFile, column: &str) -> Option<Vec<i64>> {
+    let (footer, mut seconds) = (file.metadata(), Vec::new());
+    let converter = StatisticsConverter::try_new(column, file.schema(), footer.file_metadata().schema_descr()).ok()?;
+    for bounds in [converter.row_group_mins(footer.row_groups()), converter.row_group_maxes(footer.row_groups())] {
+        let bounds = cast(&bounds.ok()?, &DataType::Timestamp(TimeUnit::Second, None)).ok()?;
+        seconds.extend(cast(&bounds, &DataType::Int64).ok()?.as_primitive::<Int64Type>().iter().flatten());
+    }
+    Some(seconds)
+}

@@ -1,0 +1,212 @@
+//! Errors of planning in our words: what was not found, what is known instead, lower case and without prefixes.
+
+use std::collections::BTreeSet;
+
+use datafusion::common::{DataFusionError, SchemaError, TableReference};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use sheaf_job::{ErrorKind, JobError};
+use sheaf_learn::suggest::nearest;
+
+use super::catalog::Scope;
+use super::namesakes;
+use crate::functions::known::list_functions;
+use crate::operators::MAX_SQL_DEPTH;
+use crate::types::OPAQUE;
+
+/// Where errors say that the statement is wrong.
+pub const JOB_PATH: &str = "sql";
+
+/// An error of planning `sql`.
+pub(super) fn planning_error(error: &DataFusionError, scope: &Scope, sql: &str, path: &str) -> JobError {
+    let text = message(error);
+    if let DataFusionError::SchemaError(inner, _) = error.find_root()
+        && let SchemaError::FieldNotFound { field, .. } = inner.as_ref()
+    {
+        let columns: Vec<_> = scope.columns.iter().flat_map(|(_, s)| s.fields().iter().map(|f| f.name().as_str())).collect();
+        let at = within(path, sql, field.relation.as_ref().map(TableReference::table), field.name());
+        return JobError::at(at, format!("column `{}` not found", field.flat_name()))
+            .of_kind(ErrorKind::UnknownColumn(field.name.clone()))
+            .hint(column_hint(field.name(), &columns));
+    }
+    if let Some(rest) = text.strip_prefix("table '") {
+        let name = rest.split('\'').next().unwrap_or(rest).trim_start_matches("datafusion.public.");
+        let names: Vec<_> = scope.columns.iter().map(|(name, _)| name.as_str()).collect();
+        return JobError::at(within(path, sql, None, name), format!("table `{name}` not found"))
+            .hint(format!("known tables: {}", names.join(", ")));
+    }
+    if namesakes::met(error) {
+        let name = text.split('"').nth(1).or_else(|| text.rsplit(' ').next()).unwrap_or_default();
+        return JobError::at(path, format!("two columns or expressions go by the name `{name}`"))
+            .hint("casts and brackets are no part of a name: compute one of them in a subquery, and name it there with AS");
+    }
+    if let Some(unreadable) = unreadable(scope, sql, path) {
+        return unreadable;
+    }
+    let theirs = error.find_root().to_string();
+    if let Some(function) = theirs.split_once("error: Function '").and_then(|(_, rest)| rest.split('\'').next())
+        && theirs.contains("received String")
+    {
+        return of_text(function, scope, path);
+    }
+    if let Some(name) = text.split_once("nvalid function '").and_then(|(_, rest)| rest.split('\'').next()) {
+        return unknown_function(name, scope, within(path, sql, None, name));
+    }
+    JobError::at(path, text)
+}
+
+/// A path with the line and column at which a name stands in a text: `prepare[3:14]`.
+fn within(path: &str, sql: &str, table: Option<&str>, name: &str) -> String {
+    // A line that was typed needs no finger on it.
+    if path == JOB_PATH && !sql.trim().contains('\n') {
+        return path.to_owned();
+    }
+    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().unwrap_or_default();
+    let word = |at: usize| match &tokens.get(at)?.token {
+        Token::Word(word) => Some(word.value.as_str()),
+        _ => None,
+    };
+    let of_table =
+        |at: usize| table.is_none_or(|table| at >= 2 && word(at - 2) == Some(table) && tokens[at - 1].token == Token::Period);
+    let found = |by_table: bool| (0..tokens.len()).find(|at| word(*at) == Some(name) && (!by_table || of_table(*at)));
+    match found(true).or_else(|| found(false)) {
+        Some(at) => format!("{path}[{}:{}]", tokens[at].span.start.line, tokens[at].span.start.column),
+        None => path.to_owned(),
+    }
+}
+
+fn unknown_function(name: &str, scope: &Scope, at: String) -> JobError {
+    let known: Vec<String> = list_functions(&scope.state)
+        .into_iter()
+        .flat_map(|function| std::iter::once(function.name).chain(function.also))
+        .collect();
+    let error = JobError::at(at, format!("function `{name}` is not known"));
+    match nearest(name, known.iter().map(String::as_str)) {
+        Some(near) => error.hint(format!("did you mean `{near}`? `sheaf sql --functions` lists all")),
+        None => error.hint("`sheaf sql --functions` lists all"),
+    }
+}
+
+/// A column whose type nothing here can read, if the text names one: to the planner it is NULL.
+fn unreadable(scope: &Scope, sql: &str, path: &str) -> Option<JobError> {
+    let words: BTreeSet<&str> = sql.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+    let mut fields = scope.columns.iter().flat_map(|(_, schema)| schema.fields());
+    let (field, kind) =
+        fields.find_map(|f| Some((f, f.metadata().get(OPAQUE)?)).filter(|(f, _)| words.contains(f.name().as_str())))?;
+    let error = JobError::at(path, format!("column `{}` has the type {kind}, which is not supported", field.name()));
+    Some(error.hint("write each of its values as a column of its own before"))
+}
+
+/// A function of numbers that is given text.
+fn of_text(function: &str, scope: &Scope, path: &str) -> JobError {
+    let fields = scope.columns.iter().flat_map(|(_, schema)| schema.fields());
+    let texts: Vec<String> = fields.filter(|f| f.data_type().is_string()).map(|f| format!("`{}`", f.name())).take(10).collect();
+    let error = JobError::at(path, format!("{function} takes numbers, and is given text; text are {}", texts.join(", ")));
+    error.hint("CAST it, say its type in the table's `schema`, or what stands for null there in `csv: {null: …}`")
+}
+
+fn column_hint(name: &str, columns: &[&str]) -> String {
+    if columns.contains(&name) {
+        return format!("a table has `{name}`, but not one that can be named here: is it in FROM, and without a name before it?");
+    }
+    if let Some(same) = columns.iter().find(|c| c.eq_ignore_ascii_case(name)) {
+        return format!("names are case-sensitive: `{same}`");
+    }
+    if let Some(near) = nearest(name, columns.iter().copied()) {
+        return format!("did you mean `{near}`?");
+    }
+    let mut seen = BTreeSet::new();
+    let columns: Vec<_> = columns.iter().copied().filter(|c| seen.insert(*c)).collect();
+    let shown: Vec<_> = columns.iter().take(40).copied().collect();
+    let more = if columns.len() > shown.len() { ", …" } else { "" };
+    format!("known columns: {}{more}", shown.join(", "))
+}
+
+/// The message of a query error as ours are written: lower case, no prefix of its kind, no full stop.
+pub fn message(error: &DataFusionError) -> String {
+    let text = match error.find_root() {
+        DataFusionError::Plan(m) | DataFusionError::NotImplemented(m) | DataFusionError::Execution(m) => m.clone(),
+        DataFusionError::SQL(e, _) => e.to_string(),
+        other => other.strip_backtrace(),
+    };
+    in_our_words(&text)
+}
+
+/// The same for an error that came as text, its kind cut off.
+pub fn in_our_words(text: &str) -> String {
+    let first = text.split("\nbacktrace:").next().unwrap_or(text).trim();
+    let first = ["Error during planning: ", "Schema error: ", "Arrow error: ", "sql parser error: "]
+        .iter()
+        .fold(first, |t, prefix| t.strip_prefix(prefix).unwrap_or(t));
+    if first.contains("does not support logical expression")
+        && ["Subquery", "Exists", "OuterReference"].iter().any(|name| first.contains(name))
+    {
+        return "a subquery that refers to the outer query in this way is not supported yet: write it as a join, or with a window"
+            .to_owned();
+    }
+    if let Some(function) = first.strip_prefix("[return_type] ").and_then(|t| t.strip_suffix(" not supported for Null")) {
+        return format!("{}(NULL) has no type: write {0}(CAST(NULL AS DOUBLE))", function.to_lowercase());
+    }
+    let times = first.contains("annot infer common argument type for comparison") && first.contains("Duration(");
+    if times || first.contains("Only intervals with the same data type are comparable") {
+        return "a difference of times is not a number: compare it with an interval, as in `> INTERVAL '3' DAY`".to_owned();
+    }
+    if first.contains("Accumulator for (Null") {
+        return "an average of nothing but NULL has no type: write avg(CAST(… AS DOUBLE))".to_owned();
+    }
+    if first.contains("onflicting ordering requirements in aggregate functions") {
+        return "these aggregates cannot have different ORDER BY in one SELECT yet: write \
+                array_to_string(array_agg(x ORDER BY …), ',') for string_agg, or compute each in a subquery of its own"
+            .to_owned();
+    }
+    if let Some((_, found)) = first.split_once("xpected: ), found: ")
+        && let Some(word) = ["UNION", "INTERSECT", "EXCEPT"].into_iter().find(|word| found.to_uppercase().starts_with(*word))
+    {
+        return format!("expected: ), found: {found}; if a subquery begins with a bracket, write (SELECT * FROM ((…) {word} …))");
+    }
+    let promised = first.split_once("Function '").and_then(|(_, rest)| rest.split_once("' returned value of type"));
+    if let Some((function, _)) = promised {
+        return format!(
+            "`{function}` of numbers with different digits is not supported yet: write CAST(… AS DECIMAL(p, s)) around each"
+        );
+    }
+    if let Some(text) = unfit_call(first) {
+        return text;
+    }
+    if first == "recursion limit exceeded" {
+        return format!("more than {MAX_SQL_DEPTH} levels of parentheses and subqueries: name the inner ones in WITH");
+    }
+    let mut chars = first.trim_end_matches('.').chars();
+    match chars.next() {
+        Some(head) if chars.as_str().starts_with(|c: char| c.is_lowercase() || c == ' ') => {
+            head.to_lowercase().chain(chars).collect()
+        }
+        Some(head) => std::iter::once(head).chain(chars).collect(),
+        None => String::new(),
+    }
+}
+
+/// The engine's names of types, and those that CAST knows.
+const CASTS: [(&str, &str); 5] =
+    [("Int64", "BIGINT"), ("Float64", "DOUBLE"), ("String", "VARCHAR"), ("Timestamp", "TIMESTAMP"), ("Date", "DATE")];
+
+/// A call that fits no form of its function: what to cast, and which forms there are.
+fn unfit_call(text: &str) -> Option<String> {
+    let (why, rest) = text.split_once(". No function matches the given name and argument types '")?;
+    let (call, rest) = rest.split_once("'. You might")?;
+    if call.starts_with("map_extract(") && !call.starts_with("map_extract(Map") {
+        return Some("`element_at` and `map_extract` take a map: write list[1] for the first element of a list".to_owned());
+    }
+    if let Some((_, own)) = why.split_once("user-defined coercion failed with: ") {
+        // DataFusion reports some arguments of the wrong type as its own bug.
+        let own = own.split("\nThis issue was likely caused").next().unwrap_or(own).trim_start_matches("Internal error: ");
+        return Some(format!("`{call}` does not fit: {}", in_our_words(own)));
+    }
+    let forms: Vec<&str> = rest.split_once("Candidate functions:")?.1.trim().lines().map(str::trim).collect();
+    let cast = CASTS.iter().find_map(|(theirs, ours)| {
+        let (_, given) = why.split_once(&format!("requires {theirs}, but received "))?;
+        Some(format!("write CAST(… AS {ours}) around the {}", given.split_once(" (DataType")?.0))
+    });
+    let remedy = cast.as_deref().unwrap_or("give it the arguments of one of its forms, with CAST(… AS …) where a type differs");
+    Some(format!("`{call}` does not fit: {remedy}; it takes {}", forms.join(", ")))
+}

@@ -1,0 +1,324 @@
+//! Subqueries as values. The planner turns them into joins: several rows would multiply those of the outer query, no row
+//! would not be null, and IN, ANY and ALL would know no null. So each becomes one value, made by an aggregate.
+//!
+//! | SQL | what it becomes |
+//! |---|---|
+//! | `(SELECT y …)` | the value of its only row, null without one, an error with several |
+//! | `x > ANY (…)`, `x > ALL (…)` … | comparisons with `min` and `max`, and whether there are nulls |
+//! | `x IN (…)`, where false and null differ | whether there is an equal one, and whether there are nulls |
+//! | `EXISTS (…)` in a SELECT list | whether there is a row |
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, ExprSchema, Result, ScalarValue};
+use datafusion::functions_aggregate::bool_and_or::bool_or;
+use datafusion::logical_expr::expr::{BinaryExpr, Exists, InSubquery, SetComparison, SetQuantifier};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction_owned};
+use datafusion::logical_expr::{
+    Distinct, Expr, Filter, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery, case, lit, not, when,
+};
+
+use super::super::shape::without_order;
+use super::correlation::{DuplicateRows, lift_predicates, project};
+use super::{correlated_aggregates, refuse};
+use crate::functions::{extremes, only_value};
+use crate::optimizer::restore;
+
+/// The column of a subquery by which an IN is joined, where its own name will not do.
+const MEMBER: &str = "__member";
+
+/// Makes one value of each subquery in the expressions of a node. Names of its columns stay.
+pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if !has_subquery(&node)? {
+        return Ok(Transformed::no(node));
+    }
+    let schema = merge_schema(&node.inputs());
+    let prepared = |expr: Expr| expr.transform_up(|e| correlated_aggregates::rewrite_expr(e, &schema));
+    match node {
+        LogicalPlan::Filter(filter) => {
+            let terms = split_conjunction_owned(prepared(filter.predicate)?.data).into_iter().map(|e| term(e, &schema));
+            let predicate = conjunction(terms.collect::<Result<Vec<_>>>()?).unwrap_or_else(|| lit(true));
+            Ok(Transformed::yes(LogicalPlan::Filter(Filter::try_new(predicate, filter.input)?)))
+        }
+        node @ LogicalPlan::Projection(_) => {
+            let names = NamePreserver::new(&node);
+            node.map_expressions(|expr| {
+                let saved = names.save(&expr);
+                let expr = prepared(expr)?.transform_data(|expr| expr.transform_up(|e| value(e, &schema, true)))?;
+                Ok(expr.update_data(|e| saved.restore(e)))
+            })
+        }
+        LogicalPlan::Join(join) if join.join_type == JoinType::Inner => above(join),
+        node @ (LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_)) => below(&node),
+        LogicalPlan::Join(_) => refuse(
+            "a subquery in ON of an outer join is not supported yet",
+            "compute it as a column of one side, in a subquery of its own, and compare with that column",
+        ),
+        _ => refuse("a subquery in this place is not supported yet", "write it in the SELECT list or in WHERE"),
+    }
+}
+
+/// A join whose subqueries are looked at in a WHERE after it: of an inner join it is the same.
+fn above(mut join: Join) -> Result<Transformed<LogicalPlan>> {
+    let terms = join.filter.take().map(split_conjunction_owned).unwrap_or_default();
+    let (after, within): (Vec<_>, Vec<_>) = terms.into_iter().partition(is_subquery_in);
+    join.filter = conjunction(within);
+    let Some(after) = conjunction(after) else {
+        return refuse("a subquery as the key of a join is not supported yet", "write it in WHERE");
+    };
+    rewrite(LogicalPlan::Filter(Filter::try_new(after, Arc::new(LogicalPlan::Join(join)))?))
+}
+
+/// A node whose subqueries are columns of its input.
+fn below(node: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let input = node.inputs()[0];
+    let mut columns: Vec<Expr> = input.schema().iter().map(Expr::from).collect();
+    let names = NamePreserver::new_for_projection();
+    let mut exprs = Vec::new();
+    for expr in node.expressions() {
+        let saved = names.save(&expr);
+        let moved = expr.transform_down(|e| {
+            if !is_subquery(&e) {
+                return Ok(Transformed::no(e));
+            }
+            let name = format!("__subquery_{}", columns.len());
+            columns.push(e.alias(&name));
+            Ok(Transformed::new(Expr::Column(Column::new_unqualified(name)), true, TreeNodeRecursion::Jump))
+        })?;
+        exprs.push(if matches!(node, LogicalPlan::Sort(_)) { moved.data } else { saved.restore(moved.data) });
+    }
+    let input = LogicalPlan::Projection(Projection::try_new(columns, Arc::new(input.clone()))?);
+    let plan = node.with_new_exprs(exprs, vec![rewrite(input)?.data])?;
+    Ok(Transformed::yes(restore::columns(plan, node.schema())?))
+}
+
+fn has_subquery(node: &LogicalPlan) -> Result<bool> {
+    let mut found = false;
+    node.apply_expressions(|expr| {
+        found |= is_subquery_in(expr);
+        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    Ok(found)
+}
+
+/// Returns whether an expression contains a subquery.
+pub(super) fn is_subquery_in(expr: &Expr) -> bool {
+    expr.exists(|e| Ok(is_subquery(e))).unwrap_or(true)
+}
+
+fn is_subquery(expr: &Expr) -> bool {
+    matches!(expr, Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_))
+}
+
+/// A term of a WHERE. NOT IN becomes a join that knows nulls, unless it refers to the outer query.
+fn term(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    match expr {
+        Expr::InSubquery(is)
+            if is.negated
+                && !one_row(&is.subquery.subquery)
+                && constant(&is.subquery.subquery).is_none()
+                && !is.expr.column_refs().is_empty()
+                && is.subquery.outer_ref_columns.is_empty() =>
+        {
+            Ok(Expr::InSubquery(inside(is, schema)?))
+        }
+        Expr::InSubquery(is) if joins(&is) => Ok(Expr::InSubquery(inside(is, schema)?)),
+        Expr::Not(inner) if matches!(&*inner, Expr::InSubquery(_)) => match *inner {
+            Expr::InSubquery(is) => term(Expr::InSubquery(InSubquery { negated: !is.negated, ..is }), schema),
+            other => Ok(not(other)),
+        },
+        other => condition(other, schema),
+    }
+}
+
+/// A condition whose null is as good as false: an IN in it may say false for null.
+fn condition(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
+            let (left, right) = (condition(*left, schema)?, condition(*right, schema)?);
+            Ok(Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right))))
+        }
+        Expr::InSubquery(is) if joins(&is) => Ok(Expr::InSubquery(inside(is, schema)?)),
+        other => Ok(other.transform_up(|e| value(e, schema, false))?.data),
+    }
+}
+
+/// Whether the planner may make a join of an IN.
+fn joins(is: &InSubquery) -> bool {
+    !is.negated && !one_row(&is.subquery.subquery) && constant(&is.subquery.subquery).is_none()
+}
+
+/// The same IN, with values of the subqueries on its left.
+fn inside(is: InSubquery, schema: &DFSchema) -> Result<InSubquery> {
+    let expr = is.expr.transform_up(|e| value(e, schema, false))?.data;
+    let subquery = Subquery { subquery: Arc::new(named_apart(rows(&is.subquery), schema)?), ..is.subquery };
+    Ok(InSubquery { expr: Box::new(expr), subquery, ..is })
+}
+
+/// The rows of an IN under a name that nothing else has. The planner looks for the names of both sides among the columns of
+/// the subquery: one without a table before it would be found twice.
+fn named_apart(plan: LogicalPlan, outer: &DFSchema) -> Result<LogicalPlan> {
+    if plan.schema().fields().len() != 1 {
+        return Ok(plan);
+    }
+    let (table, field) = plan.schema().qualified_field(0);
+    let taken = outer.iter().any(|(of, other)| of.is_none() && other.name() == field.name());
+    if field.name() == MEMBER || (table.is_some() && !taken) {
+        return Ok(plan);
+    }
+    // In two steps: it looks for what the last one reads too, and the old name comes up with a condition on the outer query.
+    let given = column(&plan).alias("__given");
+    let plan = LogicalPlan::Projection(Projection::try_new(vec![given], Arc::new(plan))?);
+    let member = column(&plan).alias(MEMBER);
+    Ok(LogicalPlan::Projection(Projection::try_new(vec![member], Arc::new(plan))?))
+}
+
+/// The value of a subquery; `exists`: of an EXISTS too, which a condition may leave to the planner.
+fn value(expr: Expr, schema: &DFSchema, exists: bool) -> Result<Transformed<Expr>> {
+    match expr {
+        Expr::ScalarSubquery(subquery) => only(subquery, schema),
+        Expr::Exists(Exists { subquery, negated }) if one_row(&subquery.subquery) => Ok(Transformed::yes(lit(!negated))),
+        Expr::Exists(Exists { subquery, negated }) if exists => {
+            let found = aggregate(&subquery, bool_or(lit(true)))?;
+            Ok(Transformed::yes(if negated { found.is_null() } else { found.is_not_null() }))
+        }
+        Expr::InSubquery(InSubquery { expr, subquery, negated }) if constant(&subquery.subquery).is_some() => {
+            let found = aggregate(&subquery, bool_or(lit(true)))?.is_not_null();
+            let value = constant(&subquery.subquery).cloned().unwrap_or_default().unalias();
+            let is = when(found, binary(*expr, Operator::Eq, value)).otherwise(lit(false))?;
+            Ok(Transformed::yes(if negated { not(is) } else { is }))
+        }
+        Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
+            let is = compare(*expr, Operator::Eq, SetQuantifier::Any, &subquery, schema)?;
+            Ok(Transformed::yes(if negated { not(is) } else { is }))
+        }
+        Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => {
+            compare(*expr, op, quantifier, &subquery, schema).map(Transformed::yes)
+        }
+        other => Ok(Transformed::no(other)),
+    }
+}
+
+/// The value of the only row of a subquery.
+fn only(subquery: Subquery, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    let outer = subquery.subquery.all_out_ref_exprs();
+    if one_row(&subquery.subquery) {
+        return Ok(Transformed::no(Expr::ScalarSubquery(subquery)));
+    }
+    let far = |e: &Expr| matches!(e, Expr::OuterReferenceColumn(_, column) if !schema.has_column(column));
+    if outer.iter().any(far) {
+        return refuse(
+            "a subquery refers to a column that cannot be seen from where it stands",
+            "in ORDER BY select that column too; within another subquery write one of them as a join",
+        );
+    }
+    let rows = aggregate(&subquery, only_value::only_row().call(vec![column(&subquery.subquery)]))?;
+    // With a column of the outer query it is not looked at before the join with it: only rows that are used count.
+    let beside = outer.into_iter().filter_map(|e| match e {
+        Expr::OuterReferenceColumn(_, column) => Some(Expr::Column(column)),
+        _ => None,
+    });
+    Ok(Transformed::yes(only_value::only_value().call(std::iter::once(rows).chain(beside).collect())))
+}
+
+/// `expr op ANY (subquery)` and `expr op ALL (subquery)` with all that nulls and no rows mean.
+fn compare(expr: Expr, op: Operator, quantifier: SetQuantifier, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
+    if one_row(&subquery.subquery) {
+        return Ok(binary(expr, op, Expr::ScalarSubquery(subquery.clone())));
+    }
+    let any = quantifier == SetQuantifier::Any;
+    let least = || aggregate(subquery, extremes::min().call(vec![column(&subquery.subquery)]));
+    let most = || aggregate(subquery, extremes::max().call(vec![column(&subquery.subquery)]));
+    // What decides, whatever else is there: true for ANY, false for ALL.
+    let decides = match (op, any) {
+        (Operator::Gt | Operator::GtEq, true) | (Operator::Lt | Operator::LtEq, false) => binary(expr.clone(), op, least()?),
+        (Operator::Gt | Operator::GtEq, false) | (Operator::Lt | Operator::LtEq, true) => binary(expr.clone(), op, most()?),
+        (Operator::Eq, true) | (Operator::NotEq, false) => equal(&expr, subquery, schema)?,
+        (Operator::Eq, false) | (Operator::NotEq, true) => {
+            binary(expr.clone(), Operator::NotEq, least()?).or(binary(expr.clone(), Operator::NotEq, most()?))
+        }
+        _ => return refuse(format!("`{op}` with ANY or ALL over a subquery is not supported yet"), "write EXISTS (SELECT …)"),
+    };
+    let decides = if !any && !matches!(op, Operator::Eq | Operator::NotEq) { not(decides) } else { decides };
+    let unknown = || Expr::Literal(ScalarValue::Boolean(None), None);
+    // Null without rows, else whether one of them is null.
+    let nulls = aggregate(subquery, bool_or(column(&subquery.subquery).is_null()))?;
+    let compared = when(expr.is_null(), unknown()).otherwise(lit(!any))?;
+    let rest = case(nulls).when(lit(true), unknown()).when(lit(false), compared).otherwise(lit(!any))?;
+    when(decides, lit(any)).otherwise(rest)
+}
+
+fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
+    Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right)))
+}
+
+/// True where a row of the subquery equals an expression of the outer query, else null.
+fn equal(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
+    let outer = expr.clone().transform_up(|e| match e {
+        Expr::Column(column) => {
+            let field = Arc::clone(schema.field_from_column(&column)?);
+            Ok(Transformed::yes(Expr::OuterReferenceColumn(field, column)))
+        }
+        other => Ok(Transformed::no(other)),
+    })?;
+    // The subquery may read the same table as the outer query, so its column needs a name of its own.
+    let members = project(rows(subquery), vec![column(&subquery.subquery).alias(MEMBER)])?;
+    let is_equal = column(&members).eq(outer.data);
+    let plan = lift_predicates(LogicalPlanBuilder::from(members).filter(is_equal)?.build()?, DuplicateRows::Ignored, schema)?;
+    aggregate(&Subquery { subquery: Arc::new(plan), ..subquery.clone() }, bool_or(lit(true)))
+}
+
+/// The first column of a subquery.
+fn column(plan: &LogicalPlan) -> Expr {
+    Expr::Column(Column::from(plan.schema().qualified_field(0)))
+}
+
+/// An order without LIMIT means nothing here, and would keep a subquery from being joined.
+fn rows(subquery: &Subquery) -> LogicalPlan {
+    without_order(&subquery.subquery).unwrap_or_else(|| subquery.subquery.as_ref().clone())
+}
+
+/// An aggregate over all rows of a subquery, as a value.
+fn aggregate(subquery: &Subquery, function: Expr) -> Result<Expr> {
+    let none: [Expr; 0] = [];
+    // Beside it will stand the columns by which it is joined.
+    let plan = LogicalPlanBuilder::from(rows(subquery)).aggregate(none, [function.alias("__value")])?.build()?;
+    let outer_ref_columns = plan.all_out_ref_exprs();
+    Ok(Expr::ScalarSubquery(Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: subquery.spans.clone() }))
+}
+
+/// True for a plan that has exactly one row, whatever it reads.
+fn one_row(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Aggregate(node) => node.group_expr.is_empty(),
+        LogicalPlan::EmptyRelation(node) => node.produce_one_row,
+        LogicalPlan::Projection(node) => one_row(&node.input),
+        LogicalPlan::SubqueryAlias(node) => one_row(&node.input),
+        LogicalPlan::Sort(node) => node.fetch.is_none() && one_row(&node.input),
+        _ => false,
+    }
+}
+
+/// The first column of a plan if it is the same in every row: the planner cannot join by such a column.
+fn constant(plan: &LogicalPlan) -> Option<&Expr> {
+    match plan {
+        LogicalPlan::Projection(node) => node.expr.first().filter(|e| !reads_a_row(e)),
+        LogicalPlan::SubqueryAlias(node) => constant(&node.input),
+        LogicalPlan::Sort(node) => constant(&node.input),
+        LogicalPlan::Limit(node) => constant(&node.input),
+        LogicalPlan::Distinct(Distinct::All(input)) => constant(input),
+        _ => None,
+    }
+}
+
+/// Whether an expression reads a column, be it from within a subquery. Those of a SELECT list are all values by now.
+fn reads_a_row(expr: &Expr) -> bool {
+    let reads = |e: &Expr| match e {
+        Expr::Column(_) | Expr::OuterReferenceColumn(..) => true,
+        Expr::ScalarSubquery(subquery) => !subquery.outer_ref_columns.is_empty(),
+        _ => false,
+    };
+    expr.exists(|e| Ok(reads(e))).unwrap_or(true)
+}

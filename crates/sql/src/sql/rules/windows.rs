@@ -1,0 +1,313 @@
+//! Window functions that count or pick rows need a total order; those that compare with peers must not get one. What
+//! would be lost on the way to another process goes into the function.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, IntervalUnit};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::expr::{NullTreatment, WindowFunction};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::generate_sort_key;
+use datafusion::logical_expr::{
+    Expr, ExprSchemable, LogicalPlan, SortExpr, Window, WindowFrame, WindowFrameBound, WindowFrameUnits,
+    WindowFunctionDefinition, cast, when,
+};
+
+use super::aggregates::{Kind, kind};
+use super::refuse;
+use super::ties::break_by_columns;
+use super::wanted::{Wanted, of_inputs};
+use crate::functions::kept::keep;
+use crate::functions::{ascending, extremes};
+use crate::optimizer::restore;
+
+/// Window functions that count rows or pick one.
+const BY_ROW: [&str; 7] = ["first_value", "lag", "last_value", "lead", "nth_value", "ntile", "row_number"];
+/// Window functions that compare a row with its peers.
+const BY_PEERS: [&str; 4] = ["cume_dist", "dense_rank", "percent_rank", "rank"];
+
+/// What a window function asks of its order.
+enum Needs {
+    /// Nothing: peers are the meaning, or any order gives the same.
+    Nothing,
+    /// A total order, whatever its frame.
+    Total,
+    /// A total order where its frame counts rows.
+    TotalForRows,
+}
+
+/// Applies the rules to a window node. `wanted`: columns of its output that are read.
+pub(super) fn rewrite(node: Window, wanted: &Wanted) -> Result<Transformed<LogicalPlan>> {
+    let plan = LogicalPlan::Window(node);
+    let wanted = of_inputs(&plan, wanted).pop().unwrap_or(Wanted::All);
+    let LogicalPlan::Window(node) = plan else { return Ok(Transformed::no(plan)) };
+    let names = NamePreserver::new_for_projection();
+    let mut exprs = Vec::with_capacity(node.window_expr.len());
+    for expr in &node.window_expr {
+        let saved = names.save(expr);
+        exprs.push(saved.restore(function(expr.clone(), &node, &wanted)?));
+    }
+    match exprs == node.window_expr {
+        true => Ok(Transformed::no(LogicalPlan::Window(node))),
+        false => Ok(Transformed::yes(rebuild(node, exprs)?)),
+    }
+}
+
+fn function(expr: Expr, node: &Window, wanted: &Wanted) -> Result<Expr> {
+    let mut call = match expr.unalias() {
+        Expr::WindowFunction(call) => call,
+        other => return Ok(other),
+    };
+    call.params.window_frame = typed(&call.params.window_frame, &call.params.order_by, node.input.schema())?;
+    let total = match needs(&mut call)? {
+        Needs::Nothing => false,
+        Needs::Total => true,
+        Needs::TotalForRows => counts_rows(&call.params.window_frame),
+    };
+    if total {
+        order(&mut call, node, wanted)?;
+    }
+    slide(&mut call)?;
+    carry(&mut call)?;
+    match (call.fun.name(), call.params.distinct) {
+        ("array_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(ascending::array()),
+        ("string_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(ascending::string()),
+        _ => {}
+    }
+    Ok(Expr::WindowFunction(call))
+}
+
+/// Gives the ends of a frame the types that they get later. A frame says whether it looks ahead by its end; while that is text it is taken for one that does,
+/// and the plan that a worker reads would be another.
+fn typed(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Result<WindowFrame> {
+    let kind = match (frame.units, order_by.first()) {
+        (WindowFrameUnits::Range, Some(first)) => match first.expr.get_type(schema)? {
+            kind if kind.is_numeric() => kind,
+            DataType::Struct(_) | DataType::Binary | DataType::BinaryView | DataType::LargeBinary => {
+                return by_peers(frame, first);
+            }
+            kind if kind.is_temporal() => return with_intervals(frame, first, &kind),
+            _ => return Ok(frame.clone()),
+        },
+        (WindowFrameUnits::Range, None) => return Ok(frame.clone()),
+        _ => DataType::UInt64,
+    };
+    let value = |value: &ScalarValue| match value {
+        // What is no such number is judged where the planner gives types.
+        ScalarValue::Utf8(Some(text)) => ScalarValue::try_from_string(text.clone(), &kind).unwrap_or_else(|_| value.clone()),
+        other => other.clone(),
+    };
+    let end = |bound: &WindowFrameBound| match bound {
+        WindowFrameBound::Preceding(by) => WindowFrameBound::Preceding(value(by)),
+        WindowFrameBound::CurrentRow => WindowFrameBound::CurrentRow,
+        WindowFrameBound::Following(by) => WindowFrameBound::Following(value(by)),
+    };
+    Ok(WindowFrame::new_bounds(frame.units, end(&frame.start_bound), end(&frame.end_bound)))
+}
+
+/// Gives a RANGE frame over dates or times its offsets as intervals. A bare number counts days over dates, as in Spark and
+/// DuckDB, and is an error over other types. DataFusion would read it as months (unreported).
+fn with_intervals(frame: &WindowFrame, key: &SortExpr, key_type: &DataType) -> Result<WindowFrame> {
+    let interval = |offset: &ScalarValue| {
+        let ScalarValue::Utf8(Some(text)) = offset else { return Ok(offset.clone()) };
+        let is_days = matches!(key_type, DataType::Date32 | DataType::Date64) && text.trim().parse::<u32>().is_ok();
+        let with_unit = match text.trim().parse::<f64>() {
+            Err(_) => text.clone(),
+            Ok(number) if is_days || number == 0.0 => format!("{text} days"),
+            Ok(_) => {
+                return refuse(
+                    format!("the offset {text} of a RANGE frame over `{}` has no unit", key.expr.human_display()),
+                    format!("write an interval, as in INTERVAL '{text}' DAY PRECEDING"),
+                );
+            }
+        };
+        // DataFusion's type coercion reports a string that is not an interval.
+        Ok(ScalarValue::try_from_string(with_unit, &DataType::Interval(IntervalUnit::MonthDayNano))
+            .unwrap_or_else(|_| offset.clone()))
+    };
+    let end = |bound: &WindowFrameBound| match bound {
+        WindowFrameBound::Preceding(offset) => interval(offset).map(WindowFrameBound::Preceding),
+        WindowFrameBound::CurrentRow => Ok(WindowFrameBound::CurrentRow),
+        WindowFrameBound::Following(offset) => interval(offset).map(WindowFrameBound::Following),
+    };
+    Ok(WindowFrame::new_bounds(frame.units, end(&frame.start_bound)?, end(&frame.end_bound)?))
+}
+
+/// Replaces a RANGE frame over a type without arithmetic, for which DataFusion has none, by the equivalent GROUPS frame.
+fn by_peers(frame: &WindowFrame, key: &SortExpr) -> Result<WindowFrame> {
+    if compares_values(frame) {
+        return refuse(
+            format!(
+                "a RANGE frame with an offset needs a number, date or time to order by, but has `{}`",
+                key.expr.human_display()
+            ),
+            "use a ROWS or GROUPS frame",
+        );
+    }
+    let end = |bound: &WindowFrameBound| match bound {
+        WindowFrameBound::Preceding(_) => WindowFrameBound::Preceding(ScalarValue::UInt64(None)),
+        WindowFrameBound::CurrentRow => WindowFrameBound::CurrentRow,
+        WindowFrameBound::Following(_) => WindowFrameBound::Following(ScalarValue::UInt64(None)),
+    };
+    Ok(WindowFrame::new_bounds(WindowFrameUnits::Groups, end(&frame.start_bound), end(&frame.end_bound)))
+}
+
+/// Where the start of a frame moves, rows leave the aggregate again. Some cannot let go of one: another stands in for them.
+fn slide(call: &mut WindowFunction) -> Result<()> {
+    if call.params.window_frame.start_bound.is_unbounded() {
+        return Ok(());
+    }
+    let name = call.fun.name();
+    let refused = |remedy: &str| refuse(format!("`{name}` over a frame whose start moves is not supported yet"), remedy);
+    let extreme = match name {
+        "bool_and" => extremes::min(),
+        "bool_or" => extremes::max(),
+        "approx_distinct" => return refused("write count(DISTINCT x) OVER (…)"),
+        "string_agg" => return refused("write array_to_string(array_agg(x) OVER (…), ',')"),
+        "bit_and" | "bit_or" => return refused("begin it at UNBOUNDED PRECEDING, or take min or max of each bit: max(x & 4)"),
+        _ => return Ok(()),
+    };
+    call.fun = WindowFunctionDefinition::AggregateUDF(extreme);
+    for argument in &mut call.params.args {
+        *argument = cast(std::mem::take(argument), DataType::Boolean);
+    }
+    Ok(())
+}
+
+/// Puts into the function and its arguments what plans say beside them, and what is lost when a plan is sent to another
+/// process: IGNORE NULLS, and FILTER of an aggregate. That takes nulls as if they were not there, so a row that does not pass
+/// can be one.
+fn carry(call: &mut WindowFunction) -> Result<()> {
+    if let WindowFunctionDefinition::WindowUDF(function) = &call.fun {
+        let ignore_nulls = call.params.null_treatment.take() == Some(NullTreatment::IgnoreNulls);
+        call.fun = WindowFunctionDefinition::WindowUDF(keep(function, ignore_nulls));
+        return Ok(());
+    }
+    let Some(filter) = call.params.filter.take() else { return Ok(()) };
+    let name = call.fun.name();
+    match call.params.args.first_mut() {
+        Some(first) if name != "array_agg" => {
+            *first = when(*filter, std::mem::take(first)).end()?;
+            Ok(())
+        }
+        _ => refuse(
+            format!("`{name}` with FILTER over a window is not supported yet"),
+            "put NULL in place of the rows that do not pass: CASE WHEN … THEN … END",
+        ),
+    }
+}
+
+fn needs(call: &mut WindowFunction) -> Result<Needs> {
+    let name = call.fun.name().to_owned();
+    match &call.fun {
+        // DataFusion accepts a second argument and ignores it. A constant one has become IGNORE NULLS by now.
+        _ if matches!(name.as_str(), "first_value" | "last_value") && call.params.args.len() > 1 => refuse(
+            format!("the second argument of `{name}` must be true or false, but is `{}`", call.params.args[1].human_display()),
+            format!("to skip nulls, write {name}(x IGNORE NULLS)"),
+        ),
+        WindowFunctionDefinition::WindowUDF(_) => match name.as_str() {
+            name if BY_ROW.contains(&name) => Ok(Needs::Total),
+            name if BY_PEERS.contains(&name) => Ok(Needs::Nothing),
+            _ => refuse(format!("the window function `{name}` is not known to give the same on every run"), "use another one"),
+        },
+        WindowFunctionDefinition::AggregateUDF(_) => match kind(&name)? {
+            Kind::Commutative => Ok(Needs::TotalForRows),
+            Kind::Ordered => Ok(Needs::Total),
+            Kind::Exact(exact, arguments) => {
+                call.fun = WindowFunctionDefinition::AggregateUDF(exact);
+                call.params.args.truncate(arguments);
+                Ok(Needs::TotalForRows)
+            }
+        },
+    }
+}
+
+fn order(call: &mut WindowFunction, node: &Window, wanted: &Wanted) -> Result<()> {
+    let name = call.fun.name().to_owned();
+    if call.params.order_by.is_empty() {
+        return refuse(
+            format!("`{name}` over a window without ORDER BY depends on the order in which rows arrive"),
+            format!("write {name}(…) OVER (PARTITION BY … ORDER BY …)"),
+        );
+    }
+    let framed = !matches!(name.as_str(), "lag" | "lead" | "ntile" | "row_number");
+    if framed && compares_values(&call.params.window_frame) {
+        return refuse(
+            format!("`{name}` over a RANGE or GROUPS frame with an offset picks arbitrarily among rows that tie"),
+            "use a ROWS frame, or min and max instead",
+        );
+    }
+    break_by_columns(&mut call.params.order_by, node.input.schema(), wanted, &call.params.partition_by)
+}
+
+/// True for a frame whose ends are so many rows away. One that spans the whole partition counts none.
+fn counts_rows(frame: &WindowFrame) -> bool {
+    frame.units == WindowFrameUnits::Rows && !(frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded())
+}
+
+/// True for a frame whose ends lie so much away in values or groups of peers.
+fn compares_values(frame: &WindowFrame) -> bool {
+    let offset = |bound: &WindowFrameBound| *bound != WindowFrameBound::CurrentRow && !bound.is_unbounded();
+    frame.units != WindowFrameUnits::Rows && (offset(&frame.start_bound) || offset(&frame.end_bound))
+}
+
+/// Window functions of one node must share their sort keys: each order gets a node, longest order first, so that the
+/// shorter ones find their rows sorted already. A projection puts the columns back in their places.
+fn rebuild(node: Window, exprs: Vec<Expr>) -> Result<LogicalPlan> {
+    let before = Arc::clone(&node.schema);
+    let mut groups: Vec<(SortKey, Vec<Expr>)> = Vec::new();
+    for expr in exprs {
+        let key = sort_key(&expr)?;
+        match groups.iter_mut().find(|(k, _)| *k == key) {
+            Some((_, group)) => group.push(expr),
+            None => groups.push((key, vec![expr])),
+        }
+    }
+    groups.sort_by_key(|(key, _)| Reverse(key.len()));
+    let mut input = node.input;
+    for (_, group) in groups {
+        input = Arc::new(LogicalPlan::Window(Window::try_new(group, input)?));
+    }
+    restore::columns(Arc::unwrap_or_clone(input), &before)
+}
+
+/// Expressions that rows are sorted by, and which of them split the rows.
+type SortKey = Vec<(SortExpr, bool)>;
+
+fn sort_key(expr: &Expr) -> Result<SortKey> {
+    match expr.clone().unalias() {
+        Expr::WindowFunction(call) => generate_sort_key(&call.params.partition_by, &call.params.order_by),
+        _ => Ok(Vec::new()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use crate::session::create_session;
+    use crate::stores::{StoreOptions, Stores};
+    use datafusion::common::ScalarValue;
+
+    #[test]
+    fn every_window_function_of_the_session_has_been_thought_about() {
+        let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+        for (name, function) in session.state().window_functions() {
+            let known = BY_ROW.contains(&function.name()) || BY_PEERS.contains(&function.name());
+            assert!(known, "{name}");
+        }
+    }
+
+    #[test]
+    fn frames_are_told_apart() {
+        let frame = |units, start| WindowFrame::new_bounds(units, start, WindowFrameBound::CurrentRow);
+        let unbounded = || WindowFrameBound::Preceding(ScalarValue::Null);
+        let three = || WindowFrameBound::Preceding(ScalarValue::UInt64(Some(3)));
+        assert!(counts_rows(&frame(WindowFrameUnits::Rows, three())) && counts_rows(&frame(WindowFrameUnits::Rows, unbounded())));
+        assert!(!counts_rows(&frame(WindowFrameUnits::Range, three())));
+        assert!(compares_values(&frame(WindowFrameUnits::Groups, three())));
+        assert!(!compares_values(&frame(WindowFrameUnits::Range, unbounded())));
+    }
+}

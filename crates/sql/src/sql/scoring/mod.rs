@@ -1,0 +1,262 @@
+//! Adapts a model's SQL to the rows that it scores. Files, Arrow streams and HTTP requests all use this rewrite.
+//!
+//! The query is planned over the tables as training saw them, and its column lineage shows what the model depends on:
+//!
+//! * Filters that only serve the label are removed, because new rows have no label. Inner joins that only supply the
+//!   label become outer joins.
+//! * A view in front of each table converts columns to their training types, and adds nulls for absent columns that the
+//!   model does not need.
+//! * Output columns that depend on those nulls are removed again.
+
+mod joins;
+mod lineage;
+mod predicates;
+mod printing;
+mod tables;
+mod usage;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::prelude::SessionContext;
+use futures::future::BoxFuture;
+use sheaf_job::{Format, Job, JobError, LabelUse, ScoringInput, Table};
+
+use self::joins::{JoinCounter, JoinSide};
+use self::lineage::ColumnLineage;
+use self::predicates::PredicateCounter;
+use self::tables::TableComparison;
+use self::usage::{ColumnSet, QueryUsage, columns_of};
+use super::bundles::{ColumnBundles, only_passes_bundles};
+use super::catalog::{Names, Scope};
+use super::{TableShape, ViewText, history, plan_as_written, view_texts, whole_table};
+use crate::deadline;
+use crate::source::View;
+
+/// The name under which the job's own query becomes a view, if output columns are removed from it.
+const PREPARED: &str = "prepared";
+
+/// A job's query and the views that it may read.
+#[derive(Clone)]
+pub struct JobQuery {
+    /// The query's place in the job file.
+    pub path: String,
+    /// The text of the query.
+    pub text: String,
+    /// The views that the query may read.
+    pub views: Vec<ViewText>,
+}
+
+impl JobQuery {
+    /// Returns the query as the job has it. Without `prepare`, it selects the job's last table.
+    pub fn new(job: &Job) -> Result<Self, JobError> {
+        let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables")) };
+        let view = |table: &Table| Some(View { name: table.name.clone(), sql: table.sql.clone()?, again: table.again });
+        let views = view_texts(&job.tables.iter().filter_map(view).collect::<Vec<_>>());
+        Ok(match &job.prepare {
+            Some(text) => Self { path: "prepare".to_owned(), text: text.clone(), views },
+            None => Self { path: format!("tables.{}", last.name), text: whole_table(&last.name), views },
+        })
+    }
+}
+
+/// The outcome of [`adapt`], apart from the rewritten query.
+#[derive(Default)]
+pub struct Adaptation {
+    /// Warnings about the tables.
+    pub warnings: Vec<String>,
+    /// The query with no change but the removed filters and the outer joins, if a filter was removed. Files must be pruned by this one.
+    pub unfiltered: Option<JobQuery>,
+}
+
+/// Rewrites the query of a job that scores rows ([`Job::scoring`]). `formats` holds the format of each table,
+/// or nothing if the rows are a stream.
+///
+/// A query that cannot be planned over the training tables is left as it is, so that the planner reports the error.
+#[inline(never)]
+pub fn adapt<'a>(
+    session: &'a SessionContext,
+    job: &'a Job,
+    (tables, formats): (&'a [TableShape], &'a [Format]),
+    query: &'a mut JobQuery,
+    now_ns: i64,
+) -> BoxFuture<'a, Adaptation> {
+    Box::pin(async move {
+        let Some(input) = job.scoring.as_deref() else { return Adaptation::default() };
+        // The model's query is the job's own, or a view that the job's query filters or joins.
+        let model_view = query.views.iter().rposition(|view| view.sql == input.query).filter(|_| query.text != input.query);
+        if model_view.is_none() && query.text != input.query {
+            return Adaptation::default();
+        }
+        let visible = model_view.unwrap_or(query.views.len());
+        let compare = |(at, table): (usize, &'a TableShape)| {
+            let trained = input.tables.iter().find(|trained| trained.name == table.name)?;
+            Some(TableComparison::new(trained, table, formats.get(at).copied()))
+        };
+        let compared: Vec<TableComparison<'a>> = tables.iter().enumerate().filter_map(compare).collect();
+
+        let mut counter = PredicateCounter::default();
+        let marked_views: Vec<ViewText> =
+            query.views[..visible].iter().map(|view| ViewText { sql: counter.mark(&view.sql), ..view.clone() }).collect();
+        let marked = counter.mark(&input.query);
+        let marked = JobQuery { path: String::new(), text: marked, views: marked_views };
+        let join_count = if input.labels == LabelUse::Required { 0 } else { count_joins(&marked) };
+        let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
+        if !may_drop_filters && join_count == 0 && !compared.iter().any(TableComparison::differs) {
+            return Adaptation::default();
+        }
+        let training_shape = |table: &TableShape| {
+            compared
+                .iter()
+                .find(|known| known.name() == table.name)
+                .map_or_else(|| table.clone(), TableComparison::training_shape)
+        };
+        let shapes: Vec<TableShape> = tables.iter().map(training_shape).collect();
+        let Ok(plan) = plan_views(session, job, &shapes, &marked, now_ns).await else {
+            return Adaptation::default();
+        };
+
+        let lineage = ColumnLineage::trace(&plan);
+        let absent: ColumnSet<'_> = compared.iter().flat_map(TableComparison::absent_columns).collect();
+        let usage = QueryUsage::analyse(&lineage, input, &job.columns, &absent);
+        let mut label_joins = BTreeMap::new();
+        for side in [JoinSide::Left, JoinSide::Right] {
+            let is_candidate = lineage.joins.iter().any(|join| join.is_inner && usage.supplies_label(join, side));
+            // A plan does not say where its joins are in the text, so each join is tried as an outer join.
+            for number in 0..if is_candidate { join_count } else { 0 } {
+                let mut trial = marked.clone();
+                make_outer_joins(&mut trial, None, &BTreeMap::from([(number, side)]));
+                let Ok(plan) = plan_views(session, job, &shapes, &trial, now_ns).await else { continue };
+                let changed = ColumnLineage::trace(&plan);
+                if is_label_join(&lineage, &changed, &QueryUsage::analyse(&changed, input, &job.columns, &absent), side) {
+                    label_joins.insert(number, side);
+                }
+            }
+        }
+        // Removing a filter may remove the joins of a subquery, which would renumber the others.
+        make_outer_joins(query, model_view, &label_joins);
+        remove_filters(query, model_view, &usage.label_filters);
+        let unfiltered = (!usage.label_filters.is_empty()).then(|| query.clone());
+        // Without SQL of its own, the query names no column that would need a placeholder.
+        let has_sql = tables.iter().all(|table| input.query != whole_table(&table.name));
+        if let Some(list) = select_list(&lineage, &usage, &absent, input, job).filter(|_| has_sql) {
+            select_from_model_query(query, model_view, &list);
+        }
+        let mut warnings = Vec::new();
+        let converting: Vec<ViewText> =
+            compared.iter().filter_map(|table| table.build_view(&usage, has_sql, &mut warnings)).collect();
+        query.views.splice(..0, converting);
+        Adaptation { warnings, unfiltered }
+    })
+}
+
+/// Plans a query without the rules that make it reproducible. Those break ties by every column, including the label.
+async fn plan_views(
+    session: &SessionContext,
+    job: &Job,
+    tables: &[TableShape],
+    query: &JobQuery,
+    now_ns: i64,
+) -> Result<LogicalPlan, JobError> {
+    let bundles = ColumnBundles::choose(tables, &query.views, &query.text);
+    if bundles.is_some()
+        && let Ok(plan) = deadline::limit(plan_in_scope(Scope::new(session, tables, bundles)?, job, query, now_ns)).await
+        && only_passes_bundles(&plan)
+    {
+        return Ok(plan);
+    }
+    deadline::limit(plan_in_scope(Scope::new(session, tables, None)?, job, query, now_ns)).await
+}
+
+async fn plan_in_scope(mut scope: Scope, job: &Job, query: &JobQuery, now_ns: i64) -> Result<LogicalPlan, JobError> {
+    let known = Names::default();
+    for view in &query.views {
+        let (view_sql, _) = history::specialize_view(&view.sql, &scope)?;
+        let (plan, ..) = plan_as_written(&scope, &known, &view_sql, &job.params, now_ns, &view.path).await?;
+        scope.add_view(view, plan)?;
+    }
+    Ok(plan_as_written(&scope, &known, &query.text, &job.params, now_ns, "").await?.0)
+}
+
+/// Returns the SQL of the model's query and of the views before it, in the order of the job.
+fn model_texts(query: &mut JobQuery, model_view: Option<usize>) -> impl Iterator<Item = &mut String> {
+    let views = query.views.iter_mut().take(model_view.map_or(usize::MAX, |at| at + 1)).map(|view| &mut view.sql);
+    views.chain(model_view.is_none().then_some(&mut query.text))
+}
+
+/// Returns the number of inner joins that could become outer joins.
+fn count_joins(query: &JobQuery) -> usize {
+    make_outer_joins(&mut query.clone(), None, &BTreeMap::new())
+}
+
+/// Turns some inner joins of the model's query and the views before it into outer joins. Returns the number of inner joins.
+fn make_outer_joins(query: &mut JobQuery, model_view: Option<usize>, optional: &BTreeMap<usize, JoinSide>) -> usize {
+    let mut counter = JoinCounter::default();
+    for sql in model_texts(query, model_view) {
+        *sql = counter.make_outer(sql, optional);
+    }
+    counter.count
+}
+
+/// Returns whether the join that is an outer join only in the plan `changed` supplies nothing but the label, in all its uses.
+fn is_label_join(original: &ColumnLineage, changed: &ColumnLineage, usage: &QueryUsage<'_>, side: JoinSide) -> bool {
+    let pairs = original.joins.iter().zip(&changed.joins);
+    let mut uses = pairs.filter(|(before, after)| before.is_inner != after.is_inner).peekable();
+    original.joins.len() == changed.joins.len()
+        && uses.peek().is_some()
+        && uses.all(|(_, join)| usage.only_supplies_label(join, side))
+}
+
+/// Removes predicates from the model's query and the views before it, numbering them as they were marked.
+fn remove_filters(query: &mut JobQuery, model_view: Option<usize>, numbers: &BTreeSet<usize>) {
+    let mut counter = PredicateCounter::default();
+    for sql in model_texts(query, model_view) {
+        *sql = counter.remove(sql, numbers);
+    }
+}
+
+/// Returns the select list that leaves out the output columns which cannot be computed, or `None` if all can.
+fn select_list(
+    lineage: &ColumnLineage,
+    usage: &QueryUsage<'_>,
+    absent: &ColumnSet<'_>,
+    input: &ScoringInput,
+    job: &Job,
+) -> Option<String> {
+    let is_unknown = |column: &(&str, &str)| absent.contains(column) && !usage.needed.contains(column);
+    let (mut items, mut is_changed) = (Vec::new(), false);
+    for (name, sources) in &lineage.outputs {
+        let columns = columns_of(lineage, &sources.all);
+        let is_label = job.columns.target.as_ref() == Some(name);
+        if columns.iter().any(is_unknown) {
+            is_changed = true;
+        } else if is_label && !usage.label_filters.is_empty() && !input.keep.contains(name) && !input.features.contains(name) {
+            // The filters may have protected the label's expression from values on which it fails.
+            items.push(format!("CAST(NULL AS DOUBLE) AS {}", quote(name)));
+            is_changed = true;
+        } else {
+            items.push(quote(name));
+        }
+    }
+    (is_changed && !items.is_empty()).then(|| items.join(", "))
+}
+
+/// Puts a projection on top of the model's query.
+fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list: &str) {
+    let select = |name: &str| format!("SELECT {list} FROM {}", quote(name));
+    match model_view {
+        Some(at) => {
+            let view = &query.views[at];
+            let projected = ViewText { sql: select(&view.name), again: true, ..view.clone() };
+            query.views.insert(at + 1, projected);
+        }
+        None => {
+            let sql = std::mem::replace(&mut query.text, select(PREPARED));
+            query.views.push(ViewText { name: PREPARED.to_owned(), sql, path: query.path.clone(), again: true });
+        }
+    }
+}
+
+fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}

@@ -1,0 +1,269 @@
+//! Pinned files: what a file was when the job was accepted, and reads that fail once it is something else.
+//! Every byte of input is read here, with If-Match; a local file is looked at again after each read, so
+//! that a rewrite during the read is seen too. A local file counts as the same by inode, time of change
+//! (microseconds, as fine as the file system keeps it) and size.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, GetResultPayload, OBJECT_STORE_COALESCE_DEFAULT, ObjectStore, ObjectStoreExt};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::error::DataError;
+use crate::read_transform::Packing;
+use crate::stores::metadata_cache::{ContentKey, EncodedFooter, MetadataCache};
+use crate::stores::{Stores, is_remote};
+
+/// Files that are opened at the same time.
+pub const PARALLEL: usize = 16;
+
+/// Bytes that are read at once where many are wanted.
+pub const PIECE: u64 = 4 << 20;
+
+/// A file as it was when the job was accepted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PinnedFile {
+    /// Path below the table's root; part of row ids and of the global order.
+    pub path: String,
+    /// Canonical location.
+    pub location: String,
+    /// Bytes.
+    pub size: u64,
+    /// The store's tag of the content; of local files inode, time of change and size.
+    pub etag: Option<String>,
+    /// Time of the last change, nanoseconds since 1970.
+    pub modified_ns: i64,
+    /// How its bytes become those that are read, where they are not the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packing: Option<Packing>,
+}
+
+impl PinnedFile {
+    /// Pins the object at a canonical location.
+    pub async fn pin(stores: &Stores, location: &str, path: String) -> Result<Self, DataError> {
+        let (store, key) = stores.resolve(location)?;
+        let meta = store.head(&key).await.map_err(|e| DataError::store("read", location, e))?;
+        Ok(Self {
+            path,
+            location: location.to_owned(),
+            size: meta.size,
+            etag: meta.e_tag,
+            modified_ns: meta.last_modified.timestamp_nanos_opt().unwrap_or_default(),
+            packing: None,
+        })
+    }
+
+    /// Opens the file for reading; nothing is read yet.
+    pub fn open(&self, stores: &Stores) -> Result<PinnedObject, DataError> {
+        let (store, path) = stores.resolve(&self.location)?;
+        Ok(PinnedObject { footers: Some(stores.footer_cache()), ..self.open_in(store, path, stores.meter()) })
+    }
+
+    /// Opens the file in the store that its location resolves to, under its path there; bytes read are counted in
+    /// `meter`.
+    pub fn open_in(&self, store: Arc<dyn ObjectStore>, path: Path, meter: Arc<AtomicU64>) -> PinnedObject {
+        let local = !is_remote(&self.location);
+        PinnedObject { store, path, local, file: Arc::new(self.clone()), meter, footers: None }
+    }
+}
+
+/// All bytes of a range, into memory that is not cleared first.
+fn read_range(mut file: &File, range: &Range<u64>) -> io::Result<Bytes> {
+    let wanted = range.end.saturating_sub(range.start);
+    let mut bytes = Vec::with_capacity(wanted as usize);
+    file.seek(SeekFrom::Start(range.start))?;
+    match file.take(wanted).read_to_end(&mut bytes)? as u64 == wanted {
+        true => Ok(bytes.into()),
+        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+/// An open pinned file.
+#[derive(Debug, Clone)]
+pub struct PinnedObject {
+    store: Arc<dyn ObjectStore>,
+    path: Path,
+    local: bool,
+    file: Arc<PinnedFile>,
+    meter: Arc<AtomicU64>,
+    footers: Option<Arc<MetadataCache<EncodedFooter>>>,
+}
+
+impl PinnedObject {
+    /// What is pinned.
+    pub fn file(&self) -> &PinnedFile {
+        &self.file
+    }
+
+    /// Returns the cache for its Parquet footer, if it was opened with one.
+    pub fn footer_cache(&self) -> Option<&MetadataCache<EncodedFooter>> {
+        self.footers.as_deref()
+    }
+
+    /// The store that it lies in.
+    pub fn store(&self) -> Arc<dyn ObjectStore> {
+        Arc::clone(&self.store)
+    }
+
+    /// Bytes of a range.
+    pub async fn read(&self, range: Range<u64>) -> Result<Bytes, DataError> {
+        let bytes = self.fetch(range).await?;
+        self.look_again().await?;
+        Ok(bytes)
+    }
+
+    /// Bytes of a range, one piece after the other.
+    pub fn pieces(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DataError>> {
+        stream::try_unfold((self, range), |(object, range)| async move {
+            if range.is_empty() {
+                return Ok(None);
+            }
+            let end = range.end.min(range.start + PIECE);
+            let bytes = object.read(range.start..end).await?;
+            Ok(Some((bytes, (object, end..range.end))))
+        })
+        .boxed()
+    }
+
+    /// Bytes of several ranges; near ones of a remote file are fetched together.
+    pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
+        let found = match self.opened().await? {
+            Some(file) => self.read_all(file, ranges.to_vec()).await?,
+            None => object_store::coalesce_ranges(ranges, |range| self.fetch(range), OBJECT_STORE_COALESCE_DEFAULT).await?,
+        };
+        self.look_again().await?;
+        Ok(found)
+    }
+
+    /// The pinned file, where it is one of this machine.
+    async fn opened(&self) -> Result<Option<File>, DataError> {
+        if !self.local {
+            return Ok(None);
+        }
+        let result = self.store.get_opts(&self.path, self.conditions()).await.map_err(|e| self.error(e))?;
+        self.compare(result.meta.size, result.meta.e_tag.as_deref())?;
+        Ok(match result.payload {
+            GetResultPayload::File(file, _) => Some(file),
+            GetResultPayload::Stream(_) => None,
+        })
+    }
+
+    /// Ranges of an open file and nothing between them, at one go: to wake a thread costs as much as to read a small column.
+    async fn read_all(&self, file: File, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, DataError> {
+        if ranges.iter().any(|range| range.end > self.file.size) {
+            return Err(self.changed());
+        }
+        let read = tokio::task::spawn_blocking(move || ranges.iter().map(|range| read_range(&file, range)).collect());
+        let found: Vec<Bytes> = match read.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            Ok(found) => found,
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(self.changed()),
+            Err(error) => return Err(self.error(object_store::Error::Generic { store: "local", source: Box::new(error) })),
+        };
+        self.meter.fetch_add(found.iter().map(|bytes| bytes.len() as u64).sum(), Ordering::Relaxed);
+        Ok(found)
+    }
+
+    async fn fetch(&self, range: Range<u64>) -> Result<Bytes, DataError> {
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let wanted = range.end - range.start;
+        let options = GetOptions { range: Some(GetRange::Bounded(range)), ..self.conditions() };
+        let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.error(e))?;
+        self.compare(result.meta.size, result.meta.e_tag.as_deref())?;
+        let bytes = result.bytes().await.map_err(|e| self.error(e))?;
+        self.meter.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        match bytes.len() as u64 == wanted {
+            true => Ok(bytes),
+            false => Err(self.changed()),
+        }
+    }
+
+    async fn look_again(&self) -> Result<(), DataError> {
+        if !self.local {
+            return Ok(());
+        }
+        let options = GetOptions { head: true, ..self.conditions() };
+        let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.error(e))?;
+        self.compare(result.meta.size, result.meta.e_tag.as_deref())
+    }
+
+    fn conditions(&self) -> GetOptions {
+        // A weak tag never matches (RFC 9110, 13.1.1); it is compared with the answer's.
+        let if_match = self.file.etag.clone().filter(|tag| !tag.starts_with("W/"));
+        // Stores without tags still refuse what is newer.
+        let if_unmodified_since = match if_match {
+            Some(_) => None,
+            None => Some(chrono::DateTime::from_timestamp_nanos(self.file.modified_ns)),
+        };
+        GetOptions { if_match, if_unmodified_since, ..Default::default() }
+    }
+
+    fn compare(&self, size: u64, etag: Option<&str>) -> Result<(), DataError> {
+        let same = size == self.file.size && (self.file.etag.is_none() || self.file.etag.as_deref() == etag);
+        if same { Ok(()) } else { Err(self.changed()) }
+    }
+
+    fn changed(&self) -> DataError {
+        DataError::InputChanged { file: self.file.location.clone() }
+    }
+
+    fn error(&self, source: object_store::Error) -> DataError {
+        match source {
+            object_store::Error::Precondition { .. } => self.changed(),
+            object_store::Error::NotFound { .. } => {
+                DataError::InputChanged { file: format!("{} is not there any more, or not on this machine", self.file.location) }
+            }
+            other => DataError::store("read", &self.file.location, other),
+        }
+    }
+}
+
+impl ContentKey {
+    /// Returns the key, or `None` if a file is local or has no ETag. The metadata of such files is not cached.
+    pub fn of_files(files: &[PinnedFile]) -> Option<Self> {
+        let mut digest = Sha256::new();
+        for file in files {
+            let etag = file.etag.as_ref().filter(|_| is_remote(&file.location))?;
+            for text in [&file.location, etag] {
+                digest.update(text.len().to_le_bytes());
+                digest.update(text);
+            }
+            digest.update(file.size.to_le_bytes());
+            digest.update(file.modified_ns.to_le_bytes());
+        }
+        Some(Self(digest.finalize().into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+    use crate::stores::StoreOptions;
+
+    #[tokio::test]
+    async fn ranges_of_a_local_file_are_read_exactly_and_only_of_what_is_pinned() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().canonicalize().unwrap().join("file");
+        std::fs::write(&path, b"0123456789").unwrap();
+        let stores =
+            Stores::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() }).unwrap();
+        let pinned = PinnedFile::pin(&stores, path.to_str().unwrap(), String::new()).await.unwrap().open(&stores).unwrap();
+        assert_eq!(pinned.read_ranges(&[7..10, 1..3, 2..4, 5..5]).await.unwrap(), ["789", "12", "23", ""]);
+        assert_eq!(stores.take_bytes_read(), 7);
+        assert!(matches!(pinned.read_ranges(&[0..1, 9..11]).await, Err(DataError::InputChanged { .. })));
+        std::fs::write(&path, b"0123456789 and more").unwrap();
+        assert!(matches!(pinned.read_ranges(&[0..1, 2..3]).await, Err(DataError::InputChanged { .. })));
+    }
+}
