@@ -9,7 +9,6 @@ pub mod context;
 pub mod embedded;
 pub mod failure;
 mod files;
-pub mod generate;
 mod machine_memory;
 mod proposal;
 pub mod render;

@@ -9,7 +9,7 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion::prelude::{CsvReadOptions, ParquetReadOptions, SessionConfig, SessionContext};
-use sheaf_client::generate::{DATASETS, GenerateOptions, generate};
+use sheaf_demo_data::{DATASETS, GenerateOptions, generate};
 
 /// 2021-01-01, the day of `diabetes-risk`, as days since 1970.
 const AS_OF: i64 = 18_628;

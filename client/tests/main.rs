@@ -2,4 +2,3 @@
 
 mod demo_sql;
 mod examples;
-mod generate;

@@ -2,12 +2,12 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use sheaf_demo_data::{GenerateOptions, Generated, Watch, dataset, generate as write};
 use sheaf_records::exit::Exit;
 
 use super::print;
 use crate::cli::GenerateArgs;
 use crate::failure::Failure;
-use crate::generate::{GenerateOptions, Generated, Watch, dataset, generate as write};
 use crate::render::{Look, Phase, Progress, facts};
 
 /// Writes a dataset and shows what it holds.

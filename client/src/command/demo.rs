@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use sheaf_demo_data::{Dataset, GenerateOptions, dataset};
 use sheaf_records::exit::Exit;
 
 use super::data::with_progress;
 use super::run::run;
 use crate::cli::{DemoArgs, FileArgs, Format, RootArgs, RunArgs};
 use crate::failure::Failure;
-use crate::generate::{Dataset, GenerateOptions, dataset};
 use crate::render::Progress;
 
 /// The job of each dataset.
@@ -82,7 +82,7 @@ fn next(dataset: &Dataset, folder: &Path, file: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generate::DATASETS;
+    use sheaf_demo_data::DATASETS;
 
     #[test]
     fn every_dataset_has_its_job() {

@@ -1,32 +1,6 @@
 //! Numbers as people read them. Exact text, no locale.
 
-/// A count with thousands separated: `1,234,567`.
-pub fn count(n: u64) -> String {
-    let digits = n.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (i, digit) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// A size in bytes with one decimal: `13.5 MiB`.
-pub fn bytes(n: u64) -> String {
-    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if n < 1_024 {
-        return format!("{n} B");
-    }
-    let mut value = n as f64 / 1_024.0;
-    let mut unit = 0;
-    while value >= 1_023.95 && unit + 1 < UNITS.len() {
-        value /= 1_024.0;
-        unit += 1;
-    }
-    format!("{value:.1} {}", UNITS[unit])
-}
+pub use sheaf_learn::number_format::{bytes, count, percent};
 
 /// A duration in seconds: `340 µs`, `12 ms`, `4.2 s`, `3 min 05 s`, `2 h 10 min`.
 pub fn seconds(s: f64) -> String {
@@ -38,17 +12,6 @@ pub fn seconds(s: f64) -> String {
         s if s < 59.95 => format!("{s:.1} s"),
         s if s < 3_599.5 => format!("{} min {:02} s", s.round() as u64 / 60, s.round() as u64 % 60),
         s => format!("{} h {:02} min", (s / 60.0).round() as u64 / 60, (s / 60.0).round() as u64 % 60),
-    }
-}
-
-/// A share of one as a percentage with two digits that count: `0.32 %`, `3.0 %`, `47 %`.
-pub fn percent(share: f64) -> String {
-    let p = share * 100.0;
-    match p.abs() {
-        a if a == 0.0 || a >= 9.95 => format!("{p:.0} %"),
-        a if a >= 0.995 => format!("{p:.1} %"),
-        a if a >= 0.01 => format!("{p:.2} %"),
-        _ => format!("{p:.4} %"),
     }
 }
 

@@ -20,6 +20,7 @@ pub mod metrics;
 pub mod model;
 pub mod murmur3;
 pub mod networks;
+pub mod number_format;
 pub mod optimizer;
 mod parallel;
 pub mod parameter;

@@ -21,8 +21,7 @@ use std::path::PathBuf;
 use anyhow::{Context, bail, ensure};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-
-use crate::render::format;
+use sheaf_learn::number_format;
 
 /// Rows of a file when the number of files is not given.
 const ROWS_PER_FILE: u64 = 250_000;
@@ -218,9 +217,9 @@ pub fn generate(options: &GenerateOptions, watch: &dyn Watch) -> anyhow::Result<
     ensure!(
         (1..=MAX_ROWS).contains(&options.rows),
         "cannot generate {} {}: give a number from 1 to {}",
-        format::count(options.rows),
+        number_format::count(options.rows),
         dataset.counts,
-        format::count(MAX_ROWS)
+        number_format::count(MAX_ROWS)
     );
     let tables = (dataset.build)(options.rows, options.seed);
     let plans: Vec<writer::Plan> = tables.iter().map(|t| plan(options, t.as_ref())).collect::<anyhow::Result<_>>()?;
@@ -275,7 +274,7 @@ fn files(options: &GenerateOptions, table: &dyn Table) -> anyhow::Result<u32> {
     ensure!(
         (1..=MAX_FILES).contains(&files) && u64::from(files) <= units,
         "cannot write {} {noun} into {files} files: give 1 to {MAX_FILES} files and not more than there are {noun}",
-        format::count(units),
+        number_format::count(units),
         noun = table.noun()
     );
     Ok(if table.layout() == Layout::Csv { 1 } else { files })
@@ -285,11 +284,14 @@ fn files(options: &GenerateOptions, table: &dyn Table) -> anyhow::Result<u32> {
 fn facts(options: &GenerateOptions, written: &[Written]) -> Vec<(String, String)> {
     let mut facts = match written {
         [only] => {
-            vec![("rows".to_owned(), format::count(only.tally.rows)), ("files".to_owned(), format::count(u64::from(only.files)))]
+            vec![
+                ("rows".to_owned(), number_format::count(only.tally.rows)),
+                ("files".to_owned(), number_format::count(u64::from(only.files))),
+            ]
         }
         several => several.iter().map(Written::size).collect(),
     };
-    facts.push(("size".to_owned(), format::bytes(written.iter().map(|w| w.tally.bytes).sum())));
+    facts.push(("size".to_owned(), number_format::bytes(written.iter().map(|w| w.tally.bytes).sum())));
     facts.push(("seed".to_owned(), options.seed.to_string()));
     for table in written {
         let prefix = if written.len() == 1 { String::new() } else { format!("{}.", table.name) };
@@ -301,13 +303,13 @@ fn facts(options: &GenerateOptions, written: &[Written]) -> Vec<(String, String)
 
 impl Written {
     fn size(&self) -> (String, String) {
-        let files = format::count(u64::from(self.files));
+        let files = number_format::count(u64::from(self.files));
         let noun = if self.files == 1 { "file" } else { "files" };
-        (self.name.to_owned(), format!("{} rows in {files} {noun}", format::count(self.tally.rows)))
+        (self.name.to_owned(), format!("{} rows in {files} {noun}", number_format::count(self.tally.rows)))
     }
 
     fn shares(&self, counts: &[Option<u64>], prefix: &str, label: &str) -> Vec<(String, String)> {
-        let share = |n: u64| format::percent(n as f64 / self.tally.rows.max(1) as f64);
+        let share = |n: u64| number_format::percent(n as f64 / self.tally.rows.max(1) as f64);
         let named = self.schema.fields().iter().zip(counts);
         named.filter_map(|(field, n)| Some((format!("{prefix}{}{label}", field.name()), share((*n)?)))).collect()
     }

@@ -11,7 +11,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Float64Type, Int64Type, TimestampMicrosecondType};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use sheaf_client::generate::{DATASETS, GenerateOptions, Generated, generate};
+use sheaf_demo_data::{DATASETS, GenerateOptions, Generated, generate};
 
 fn options(out: &Path) -> GenerateOptions {
     GenerateOptions { name: "card-fraud".into(), rows: 20_011, seed: 7, out: out.into(), files: None, threads: 1 }

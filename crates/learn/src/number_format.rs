@@ -1,0 +1,40 @@
+//! Number formatting for messages and reports: counts, sizes and percentages, independent of the locale.
+
+/// A count with thousands separated: `1,234,567`.
+pub fn count(n: u64) -> String {
+    let digits = n.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (i, digit) in digits.chars().enumerate() {
+        if i > 0 && (digits.len() - i).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// A size in bytes with one decimal: `13.5 MiB`.
+pub fn bytes(n: u64) -> String {
+    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    if n < 1_024 {
+        return format!("{n} B");
+    }
+    let mut value = n as f64 / 1_024.0;
+    let mut unit = 0;
+    while value >= 1_023.95 && unit + 1 < UNITS.len() {
+        value /= 1_024.0;
+        unit += 1;
+    }
+    format!("{value:.1} {}", UNITS[unit])
+}
+
+/// A share of one as a percentage with two digits that count: `0.32 %`, `3.0 %`, `47 %`.
+pub fn percent(share: f64) -> String {
+    let p = share * 100.0;
+    match p.abs() {
+        a if a == 0.0 || a >= 9.95 => format!("{p:.0} %"),
+        a if a >= 0.995 => format!("{p:.1} %"),
+        a if a >= 0.01 => format!("{p:.2} %"),
+        _ => format!("{p:.4} %"),
+    }
+}
