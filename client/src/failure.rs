@@ -6,8 +6,8 @@ use sheaf_records::exit::Exit;
 use sheaf_records::fault::{Fault, Kind};
 use sheaf_records::registry::RegistryError;
 use sheaf_runtime::admin::AdminAddressError;
-use sheaf_runtime::connect::{ConnectError, ListenError};
-use sheaf_runtime::pki::{JoinError, PkiError};
+use sheaf_runtime::connect::{ConnectError, JoinError, ListenError};
+use sheaf_runtime::pki::PkiError;
 use sheaf_runtime::tls::TlsError;
 use sheaf_worker::WorkerError;
 

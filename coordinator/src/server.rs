@@ -144,7 +144,12 @@ impl Coordinator {
         let registry = Registry::new(stores.clone(), &options.store);
         let base = options.store.clone();
         let (checkpoint_every, closing) = (options.checkpoint_every, CancellationToken::new());
-        let queries = Queries::start(stores.clone(), Arc::new(ClusterPeers::of_coordinator(options.trust.clone()))).await?;
+        let connector = ClusterPeers::of_coordinator(options.trust.clone());
+        let peers = Arc::new(move |address: String| {
+            let connector = connector.clone();
+            async move { connector.open_channel(&address).await.map(sheaf_query::peer) }
+        });
+        let queries = Queries::start(stores.clone(), peers).await?;
         let context = Context {
             log,
             documents,

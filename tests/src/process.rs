@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::cluster::LOOK;
+/// Time between two looks at a condition.
+pub const LOOK: Duration = Duration::from_millis(10);
 
 /// The program with a working folder of its own.
 pub struct Sheaf {

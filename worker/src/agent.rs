@@ -17,13 +17,15 @@ use tokio::sync::{OnceCell, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, Span, debug, error_span, warn};
 
+use crate::control_client::{Client, report};
+use crate::error::ShardFault;
 use crate::exchange::{HeldPartials, WorkerExchange};
 use crate::fetch;
 use crate::file_pages::PageCache;
 use crate::push::{Address, push, push_result};
-use crate::session::{Client, report};
-use crate::stage::{Bench, ShardFault, StageRunner, nanos};
+use crate::stage::{Bench, StageRunner};
 use crate::steps::Told;
+use crate::timing::nanos;
 
 /// A worker that has joined.
 pub(crate) struct Agent {

@@ -6,7 +6,7 @@ use sheaf_proto::v1;
 use sheaf_runtime::broadcast::matches_key;
 use tonic::Status;
 
-use crate::session::Client;
+use crate::control_client::Client;
 
 /// A document by its hash, in pieces of `most` bytes.
 pub(crate) async fn document(client: &Client, hash: &str, most: usize) -> Result<Bytes, Status> {

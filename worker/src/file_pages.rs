@@ -7,15 +7,15 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::reader::pages::{PageIndex, PageSource, StageDataset};
+use sheaf_dataflow::pages::{PageIndex, PageSource, StageDataset};
 use sheaf_records::fault::Fault;
 use sheaf_records::work::Work;
 use tonic::Status;
 
+use crate::control_client::Client;
+use crate::error::retryable;
 use crate::exchange::WorkerExchange;
 use crate::fetch;
-use crate::session::Client;
-use crate::stage::retryable;
 
 /// The size limit of the cached pages and indexes. It holds the entries of about 150,000 files.
 const CACHE_BYTES: usize = 32 << 20;

@@ -10,8 +10,9 @@ use rayon::prelude::*;
 use sheaf_learn::tree::{Block, Merger, cover, join};
 use sheaf_records::fault::Fault;
 
-use crate::stage::{ShardFault, nanos};
+use crate::error::ShardFault;
 use crate::sums::{Room, Summed};
+use crate::timing::nanos;
 
 /// What the shards of some ranges come to.
 pub(crate) struct Merged<T> {

@@ -3,12 +3,15 @@
 
 pub mod agent;
 pub mod cache;
+mod control_client;
+mod error;
 mod exchange;
 mod fetch;
 mod file_pages;
 mod leaves;
 pub mod life;
 pub mod metrics;
+mod options;
 pub mod parts;
 mod push;
 pub mod queries;
@@ -19,5 +22,8 @@ pub mod stage;
 mod state_file;
 mod steps;
 mod sums;
+mod timing;
 
-pub use life::{DRAIN_TIMEOUT, Ended, WorkerError, WorkerOptions, run};
+pub use crate::error::WorkerError;
+pub use crate::options::WorkerOptions;
+pub use life::{DRAIN_TIMEOUT, Ended, run};

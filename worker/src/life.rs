@@ -1,25 +1,24 @@
 //! The life of a worker process: it joins, works, and joins again whenever it was cut off, with what its
 //! cache holds, until it is asked to leave or told to give up.
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use sheaf_dataflow::scratch::Scratch;
-use sheaf_dataflow::stores::{StoreOptions, Stores};
+use sheaf_dataflow::stores::Stores;
 use sheaf_learn::kernels::Level;
 use sheaf_records::exit::Exit;
 use sheaf_records::retry::Backoff;
 use sheaf_runtime::admin::{Admin, check_address};
-use sheaf_runtime::connect::{ConnectError, Target};
 use sheaf_runtime::memory::MemoryBudget;
 use sheaf_runtime::shutdown::{Asked, Shutdown};
 use tracing::{debug, info, warn};
 
 use crate::cache::ShardCache;
+pub use crate::error::WorkerError;
 use crate::metrics::{Metrics, WorkerPages};
+pub use crate::options::WorkerOptions;
 use crate::queries::Queries;
 use crate::session::{Ending, stay};
 use crate::stage::Bench;
@@ -37,39 +36,6 @@ const REMIND: Duration = Duration::from_secs(10);
 /// 2 MiB in a debug build. Only the pages that are used take memory.
 const THREAD_STACK_BYTES: usize = 16 << 20;
 
-/// How a worker runs.
-#[derive(Debug, Clone)]
-pub struct WorkerOptions {
-    /// The coordinator, and by what to trust it.
-    pub join: Target,
-    /// Threads that read and compute; at least 1.
-    pub threads: usize,
-    /// Budget for cached shards, bytes.
-    pub memory_bytes: u64,
-    /// Folder for spilled shards; a temporary one of the process's own if absent.
-    pub spill: Option<PathBuf>,
-    /// Object stores that may be read.
-    pub stores: StoreOptions,
-    /// Every partial is computed twice and caches are dropped at random.
-    pub paranoid: bool,
-    /// Instruction set of the kernels; absent: the best that this machine has. The bits are the same.
-    pub kernel_level: Option<String>,
-    /// What people call the worker.
-    pub name: String,
-    /// Time without a coordinator after which the worker ends; absent: it tries for ever.
-    pub give_up_after: Option<Duration>,
-    /// Time to finish what is under way when asked to leave; then it is handed back.
-    pub drain_timeout: Duration,
-    /// Process with which the worker ends, however that one ends; absent: it lives by itself.
-    pub parent: Option<u32>,
-    /// Where metrics and readiness are shown, on loopback; absent: nowhere.
-    pub admin: Option<SocketAddr>,
-    /// The address that serves shuffle data and partials. The default is a free port, on loopback if a secret is used.
-    pub listen: Option<SocketAddr>,
-    /// Host by which other workers reach this one; absent: the address on the way to the coordinator.
-    pub advertise: Option<String>,
-}
-
 /// How a worker ended by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
@@ -77,43 +43,6 @@ pub enum Ended {
     Left,
     /// It was asked twice and ended at once.
     Stopped,
-}
-
-/// Why a worker cannot go on.
-#[derive(Debug, thiserror::Error)]
-pub enum WorkerError {
-    /// The coordinator cannot be asked, or is not who it should be.
-    #[error(transparent)]
-    Connect(ConnectError),
-    /// The coordinator does not take this build or machine.
-    #[error("{0}")]
-    Refused(String),
-    /// The coordinator does not accept the credentials.
-    #[error("{0}")]
-    Denied(String),
-    /// The coordinator was away for too long.
-    #[error("gave up after {after_s} s without a coordinator: {last}")]
-    GaveUp {
-        /// How long.
-        after_s: u64,
-        /// What went wrong last.
-        last: String,
-    },
-    /// The process that this one was to end with has ended.
-    #[error("process {0}, with which this worker was to end, is gone")]
-    Orphan(u32),
-}
-
-impl WorkerError {
-    /// What a program exits with.
-    pub fn exit(&self) -> Exit {
-        match self {
-            Self::Connect(error) => error.exit(),
-            Self::Denied(_) => Exit::Denied,
-            Self::GaveUp { .. } => Exit::Unreachable,
-            Self::Refused(_) | Self::Orphan(_) => Exit::Failed,
-        }
-    }
 }
 
 /// Runs a worker to its end. Control, data transfer and reading have runtimes of their own.

@@ -8,7 +8,7 @@ use sheaf_cluster::id::{Stage, Token};
 use sheaf_learn::tree::cover;
 use sheaf_proto::v1::{self, BlockValue};
 
-use crate::session::Client;
+use crate::control_client::Client;
 use crate::stage::{Answer, Bench};
 
 /// Names what the blocks belong to.

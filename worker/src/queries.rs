@@ -21,8 +21,8 @@ use tonic::Streaming;
 use tracing::{debug, info, warn};
 
 use crate::cache::ShardCache;
-use crate::life::WorkerOptions;
-use crate::session::Client;
+use crate::control_client::Client;
+use crate::options::WorkerOptions;
 use crate::stage::Bench;
 
 /// Pause before a worker that is out of the query engine tries to be in it again.
@@ -89,7 +89,11 @@ impl Queries {
             stores: stores.clone(),
             runtime: tokio::runtime::Handle::current(),
         };
-        let peers = Arc::new(ClusterPeers::of_worker(trust.clone()));
+        let connector = ClusterPeers::of_worker(trust.clone());
+        let peers = Arc::new(move |address: String| {
+            let connector = connector.clone();
+            async move { connector.open_channel(&address).await.map(sheaf_query::peer) }
+        });
         let executor = QueryExecutor::new(executor, peers, Arc::new(Share { cache: cache.clone() }))?;
         let routes = executor.routes().add_service(bench.exchange.create_service(bench));
         let serving = async move {

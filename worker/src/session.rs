@@ -21,12 +21,11 @@ use tracing::{info, warn};
 
 use crate::agent::Agent;
 use crate::cache::ShardCache;
-use crate::life::{WorkerError, WorkerOptions};
+use crate::control_client::{Client, report};
+use crate::error::WorkerError;
+use crate::options::WorkerOptions;
 use crate::queries::Queries;
 use crate::stage::Bench;
-
-/// A client of the coordinator.
-pub(crate) type Client = WorkerServiceClient<Channel>;
 
 /// What this process is known by from stay to stay.
 static INSTANCE: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
@@ -126,11 +125,6 @@ fn hello(options: &WorkerOptions, level: Level, peer_address: &str) -> v1::Hello
         instance: *INSTANCE,
         peer_address: peer_address.to_owned(),
     }
-}
-
-/// A report as it stands on the stream.
-pub(crate) fn report(report: Report) -> v1::JoinClusterRequest {
-    v1::JoinClusterRequest { report: Some(report) }
 }
 
 /// A stay under way. Dropping it breaks off everything that was ordered.

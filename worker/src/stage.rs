@@ -9,9 +9,10 @@ use std::time::Instant;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use sheaf_dataflow::microseconds;
+use sheaf_dataflow::pages::StageDataset;
 use sheaf_dataflow::reader::Reader;
-use sheaf_dataflow::reader::pages::StageDataset;
 use sheaf_dataflow::rows::CompiledRows;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::sink::materialise;
 use sheaf_dataflow::stores::Stores;
 use sheaf_learn::kernels::Level;
@@ -25,11 +26,14 @@ use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cache::ShardCache;
+pub use crate::error::ShardFault;
+use crate::error::retryable;
 use crate::exchange::{ExchangeEndpoint, SplitPartial};
 use crate::file_pages::StagePages;
 use crate::metrics::Metrics;
 use crate::parts::take_apart;
 use crate::steps::{Encoder, Steps, Told};
+use crate::timing::nanos;
 
 /// What all stages of a worker share.
 #[derive(Clone)]
@@ -66,15 +70,6 @@ impl Bench {
     pub(crate) fn upload_bytes(&self) -> usize {
         self.piece_bytes().min(4 << 20)
     }
-}
-
-/// A shard that failed, and why.
-#[derive(Debug)]
-pub struct ShardFault {
-    /// The shard (or task), or the first of those that failed together.
-    pub shard: u32,
-    /// Why.
-    pub fault: Fault,
 }
 
 /// What a worker sends for one step.
@@ -148,7 +143,7 @@ impl StageRunner {
                 // Where this process may not write, an order does not help.
                 let to = to.map(|to| Place::open(&bench.stores, &to)).transpose()?;
                 let reader = Reader::open(pages.attach(dataset)?, bench.stores.clone(), rows.inputs()).await?;
-                let rows = rows.compile(reader.schema(), &bench.stores.session(now_ns))?;
+                let rows = rows.compile(reader.schema(), &create_session(&bench.stores, now_ns))?;
                 (leaves, Kind::Write { reader, rows, chunks, to })
             }
             Work::Paged { .. } => return Err(Fault::internal("the work document is paged twice")),
@@ -373,14 +368,6 @@ fn pieces(missing: &[u32], boundaries: &[u32], threads: usize) -> Vec<Range<u32>
         }
     }
     out
-}
-
-pub(crate) fn nanos(began: Instant) -> u64 {
-    began.elapsed().as_nanos() as u64
-}
-
-pub(crate) fn retryable(message: &str) -> Fault {
-    Fault { retry: true, ..Fault::internal(message) }
 }
 
 #[cfg(test)]

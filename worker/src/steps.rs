@@ -9,8 +9,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rayon::prelude::*;
+use sheaf_dataflow::pages::StageDataset;
 use sheaf_dataflow::reader::Reader;
-use sheaf_dataflow::reader::pages::StageDataset;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::view::{CompiledView, Part, View};
 use sheaf_learn::algorithm::Exchange;
 use sheaf_learn::program::{Chapters, Local, Partial, Program, Step};
@@ -21,12 +22,14 @@ use sheaf_runtime::memory::Grant;
 use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
 
 use crate::cache::{InUse, Needed, PartKey, ShardCache};
+use crate::error::{ShardFault, retryable};
 use crate::exchange::{OwnerCaches, SplitPartial};
 use crate::leaves::{Merged, merged};
 use crate::parts::put_together;
 use crate::shard_state::{ShardStates, StateContext};
-use crate::stage::{Bench, ShardFault, nanos, retryable};
+use crate::stage::Bench;
 use crate::sums::{Room, Summed, sums};
+use crate::timing::nanos;
 
 /// What a step is told: its message, how many chapters it goes with, and those that were fetched for it.
 #[derive(Debug, Default)]
@@ -136,7 +139,7 @@ impl Steps {
             let parts: Vec<Part> = lacking.iter().map(|at| self.parts[*at]).collect();
             let view = self.view.only(&parts);
             let reader = Reader::open_view(self.dataset.clone(), bench.stores.clone(), &view).await?;
-            let session = bench.stores.session(self.dataset.outline().now_ns.unwrap_or_default());
+            let session = create_session(&bench.stores, self.dataset.outline().now_ns.unwrap_or_default());
             let view = view.compile(reader.schema(), &session)?;
             Ok::<_, Fault>(Encoder { reader, view, parts, keys: lacking.iter().map(|at| Arc::clone(&self.keys[*at])).collect() })
         };

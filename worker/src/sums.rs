@@ -9,7 +9,7 @@ use rayon::prelude::*;
 use sheaf_records::fault::Fault;
 use sheaf_runtime::memory::{Grant, MemoryBudget};
 
-use crate::stage::ShardFault;
+use crate::error::ShardFault;
 
 /// Memory for sums.
 pub(crate) struct Room<'a> {

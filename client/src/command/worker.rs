@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use sheaf_dataflow::stores::StoreOptions;
 use sheaf_records::exit::Exit;
-use sheaf_runtime::connect::Target;
-use sheaf_runtime::pki;
+use sheaf_runtime::connect::{Target, join_patiently};
 use sheaf_runtime::secret::SECRET_VARIABLE;
 use sheaf_worker::{Ended, WorkerOptions};
 
@@ -70,7 +69,7 @@ fn enrolled(args: &WorkerArgs, name: &str) -> Result<(Target, StoreOptions), Fai
     let (Some(token), Some(state)) = (&args.token_file, &args.state) else {
         return Err(Failure::usage("--token-file and --state belong together"));
     };
-    let joining = pki::join_patiently(&args.join, token, name, state, args.give_up_after);
+    let joining = join_patiently(&args.join, token, name, state, args.give_up_after);
     let target = wait(async { Ok(joining.await?) })?;
     Ok((target, setup::allowed(&args.allow, REMEDY)?))
 }

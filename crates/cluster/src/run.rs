@@ -19,11 +19,11 @@ use std::ops::Range;
 
 use self::exchanging::ExchangeRun;
 use crate::command::Command;
-use crate::engine::Options;
 use crate::id::{Millis, Stage, Step, Token, WorkerId};
 use crate::lease::{Lost, StepRun, Tokens};
 use crate::membership::Workers;
 use crate::note::{Note, Shards, What};
+use crate::options::Options;
 use crate::pace::Window;
 use crate::placement::{Layout, Seats, fill, place, ranges};
 use crate::stage::{StagePlan, StageProgress, only};

@@ -11,6 +11,7 @@ pub mod features;
 pub mod file;
 mod format;
 pub mod history;
+mod length;
 mod monitor;
 pub mod reading;
 pub mod reference;

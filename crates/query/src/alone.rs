@@ -6,16 +6,16 @@ use ballista_scheduler::scheduler_server::event::SubmitPlan;
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::plan::{Lone, Planned};
-use sheaf_dataflow::queries::Placing;
 use sheaf_dataflow::query::{QueryProgress, failure};
+use sheaf_dataflow::sink::Placing;
 
 use super::Queries;
 use super::bucket::{BucketExec, Buckets};
-use super::config::Tuning;
 use super::notes::Notes;
 use super::prepare::bits;
 use super::shards::{ShardsExec, Writing};
 use super::task_memory::{MemoryMode, task_bytes};
+use crate::tuning::Tuning;
 
 /// The task has at least so many times the memory that the query reads.
 const ROOM: usize = 8;

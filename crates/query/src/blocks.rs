@@ -10,9 +10,9 @@ use datafusion::common::Result;
 use datafusion::physical_plan::ExecutionPlan;
 
 use super::Member;
-use super::config::Tuning;
 use super::estimate::{peak_bytes, scanned_bytes};
 use super::task_memory::MemoryMode;
+use crate::tuning::Tuning;
 
 /// The number of partitions that even the smallest query gets, if the cluster has as many threads. Their blocks cost little, and
 /// few rows can be expensive to compute.

@@ -16,9 +16,9 @@ use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};
+use sheaf_dataflow::sink::Placing;
 
 use sheaf_dataflow::physical::unary::unknown;
-use sheaf_dataflow::queries::Placing;
 use sheaf_dataflow::sink;
 use sheaf_dataflow::unary;
 

@@ -7,7 +7,7 @@ use ballista_core::extension::{SessionConfigExt, SessionConfigHelperExt};
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
 use sheaf_dataflow::physical::QuerySettings;
-use sheaf_dataflow::session::UNCHECKED_NULLS;
+use sheaf_dataflow::session::{UNCHECKED_NULLS, create_session};
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::{optimizer, types};
 
@@ -15,6 +15,7 @@ use super::codec::Codec;
 use super::settled::Settled;
 use super::task_memory::{MemoryMode, task_bytes};
 use super::{Member, blocks, joins};
+use crate::tuning::Tuning;
 
 /// Largest message between scheduler, executors and whoever reads results, bytes.
 pub(super) const MAX_MESSAGE_BYTES: usize = 128 << 20;
@@ -31,19 +32,6 @@ const AMPLE_BYTES: usize = 256 << 20;
 const CODEC: &str = "ballista.shuffle.compression.codec";
 /// Size of a query's files from which on its copies are packed, bytes.
 const PACKED_BYTES: u64 = 16 << 20;
-
-/// How a query is run.
-#[derive(Debug, Clone)]
-pub(super) struct Tuning {
-    /// The number of shuffle partitions.
-    pub(super) partitions: usize,
-    /// Memory of one task on the smallest worker, bytes.
-    pub(super) task_bytes: usize,
-    /// The trade-off between speed and memory for this query.
-    pub(super) mode: MemoryMode,
-    /// Folder for copies of exchanged rows; absent: none.
-    pub(super) copies: Option<String>,
-}
 
 impl Tuning {
     /// Returns the settings with which a query is planned first. `partitions` overrides the automatic number.
@@ -132,7 +120,7 @@ fn batch_rows(task_bytes: usize) -> usize {
 
 /// A session over `stores` whose clock stands at `now_ns`: the one that all SQL is planned with, made distributable.
 pub(super) fn state(stores: &Stores, config: SessionConfig, now_ns: i64) -> SessionState {
-    SessionStateBuilder::new_from_existing(stores.session(now_ns).state())
+    SessionStateBuilder::new_from_existing(create_session(stores, now_ns).state())
         .with_config(config)
         .with_optimizer_rules(optimizer::exact(ballista_core::optimizer::ballista_default_optimizer_rules()))
         .with_physical_optimizer_rules(vec![Arc::new(Settled(joins::distributed_rules()))])

@@ -147,7 +147,8 @@ mod tests {
     use datafusion::prelude::SessionContext;
     use sheaf_dataflow::stores::{StoreOptions, Stores};
 
-    use crate::config::{self, Tuning};
+    use crate::config;
+    use crate::tuning::Tuning;
 
     /// As it is planned, and as the scheduler plans it once more.
     async fn plans(sql: &str) -> [String; 2] {

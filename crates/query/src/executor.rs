@@ -20,6 +20,7 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::SessionConfig;
 use datafusion_proto::protobuf::LogicalPlanNode;
+use sheaf_dataflow::session::create_session;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tonic::body::Body;
@@ -35,18 +36,12 @@ use super::neighbours::Neighbours;
 use super::relay::{Flight, Peers, Relays};
 use super::serving::{Counter, Serving};
 use super::stage::{Engine, Running};
-use super::task_memory::TaskMemory;
+use super::task_memory::{QueryMemory, TaskMemory};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::Stores;
 
 /// Sessions whose footers and clients are kept between tasks.
 const SESSIONS: usize = 16;
-
-/// Memory that queries may take, held while any task runs.
-pub trait QueryMemory: Send + Sync {
-    /// Takes hold of as much as there is for queries: bytes, and what gives them back when dropped.
-    fn hold(&self) -> (u64, Box<dyn Send + Sync>);
-}
 
 /// How a worker takes part in queries.
 pub struct ExecutorOptions {
@@ -93,7 +88,7 @@ impl QueryExecutor {
         for folder in [&work, &copies, &spilled] {
             std::fs::create_dir_all(folder).map_err(spill("create a folder"))?;
         }
-        let session = options.stores.session(0).state();
+        let session = create_session(&options.stores, 0).state();
         // DataFusion would stop spilling at 100 GB, however large the disk is.
         let disk = DiskManagerBuilder::default().with_max_temp_directory_size(u64::MAX);
         let base = RuntimeEnvBuilder::new()

@@ -11,8 +11,7 @@ use datafusion::common::Result;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::spill_file::SpillFile;
-use sheaf_dataflow::queries::Placing;
-use sheaf_dataflow::sink::SortedRows;
+use sheaf_dataflow::sink::{Placing, SortedRows};
 
 use super::bucket::external;
 use super::spill_file::{SegmentReader, SegmentWriter, SpillSegment};

@@ -16,12 +16,16 @@ use ballista_core::serde::protobuf::{
     HeartBeatResult, PollWorkParams, PollWorkResult, RegisterExecutorParams, RegisterExecutorResult, RemoveSessionParams,
     RemoveSessionResult, TaskStatus, UpdateTaskStatusParams, UpdateTaskStatusResult,
 };
+use ballista_scheduler::scheduler_server::SchedulerServer;
+use datafusion_proto::protobuf::{LogicalPlanNode, PhysicalPlanNode};
 use futures::Stream;
 use tokio::sync::RwLock;
 use tonic::{Request, Response};
 
-use super::scheduler::Server;
 use super::{ELSEWHERE, failure};
+
+/// The engine's scheduler as we use it.
+pub(crate) type Server = SchedulerServer<LogicalPlanNode, PhysicalPlanNode>;
 
 /// For how long a worker is set aside.
 const ASIDE: Duration = Duration::from_secs(60);

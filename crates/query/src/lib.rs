@@ -58,13 +58,15 @@ mod spill_file;
 mod stage;
 mod task_memory;
 mod travel;
+mod tuning;
 
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tonic::service::Routes;
 
-pub use executor::{ExecutorOptions, QueryExecutor, QueryMemory};
+pub use crate::task_memory::QueryMemory;
+pub use executor::{ExecutorOptions, QueryExecutor};
 pub use gate::Member;
 pub use prepare::Preparing;
 use relay::Relays;

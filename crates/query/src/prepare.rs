@@ -16,16 +16,16 @@ use sheaf_dataflow::dataset::{Dataset, Source};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pin::PinnedFile;
 use sheaf_dataflow::plan::{General, Planned};
-use sheaf_dataflow::queries::Placing;
 use sheaf_dataflow::query::{QueryProgress, failure};
-use sheaf_dataflow::sink::Written;
+use sheaf_dataflow::sink::{Placing, Written};
 
 use super::bucket::{BUCKET, BucketExec, Buckets};
-use super::config::{self, Tuning};
+use super::config;
 use super::notes::{BucketFile, Note, Notes};
 use super::shards::{ShardsExec, Writing};
 use super::task_memory::MemoryMode;
 use super::{Member, Queries, blocks};
+use crate::tuning::Tuning;
 
 /// Bytes of the snapshot that one bucket takes.
 const BUCKET_BYTES: u64 = 16 << 20;

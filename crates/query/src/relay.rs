@@ -65,6 +65,18 @@ pub trait Peers: Send + Sync {
     async fn connect(&self, address: &str) -> Result<Arc<dyn Peer>, Status>;
 }
 
+/// Lets a closure open the connections, so that the code that knows about TLS need not depend on this crate.
+#[async_trait]
+impl<F, R> Peers for F
+where
+    F: Fn(String) -> R + Send + Sync,
+    R: Future<Output = Result<Arc<dyn Peer>, Status>> + Send,
+{
+    async fn connect(&self, address: &str) -> Result<Arc<dyn Peer>, Status> {
+        self(address.to_owned()).await
+    }
+}
+
 /// A peer behind a channel.
 pub fn peer<C>(channel: C) -> Arc<dyn Peer>
 where

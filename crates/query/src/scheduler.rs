@@ -19,25 +19,23 @@ use ballista_scheduler::SessionBuilder;
 use ballista_scheduler::cluster::BallistaCluster;
 use ballista_scheduler::config::{SchedulerConfig, TaskDistributionPolicy};
 use ballista_scheduler::scheduler_process::create_scheduler;
+use ballista_scheduler::scheduler_server::JobIdGenerator;
 use ballista_scheduler::scheduler_server::event::SubmitPlan;
-use ballista_scheduler::scheduler_server::{JobIdGenerator, SchedulerServer};
 use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
 use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 use datafusion::prelude::SessionContext;
-use datafusion_proto::protobuf::{LogicalPlanNode, PhysicalPlanNode};
+use sheaf_dataflow::session::create_session;
 use tokio::sync::{RwLock, broadcast, mpsc, watch};
 use tonic::service::Routes;
 
 use super::codec::Codec;
 use super::config::{self, MAX_MESSAGE_BYTES};
-use super::gate::{Aside, Gate, Member, Members, Seat};
+use super::gate::{Aside, Gate, Member, Members, Seat, Server};
 use super::sight::{self, Sight, StageState};
+use crate::sight::graph::task_rows;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::query::QueryProgress;
 use sheaf_dataflow::stores::Stores;
-
-/// The engine's scheduler as we use it.
-pub(super) type Server = SchedulerServer<LogicalPlanNode, PhysicalPlanNode>;
 
 /// Signals that a worker may lag behind: it polls by itself, too.
 const SIGNALS: usize = 1024;
@@ -97,7 +95,7 @@ impl Scheduler {
             grpc_server_max_decoding_message_size: MAX_MESSAGE_BYTES as u32,
             grpc_server_max_encoding_message_size: MAX_MESSAGE_BYTES as u32,
             task_max_failures: TRIES,
-            override_physical_codec: Some(Arc::new(Codec::checking(&stores.session(0)))),
+            override_physical_codec: Some(Arc::new(Codec::checking(&create_session(stores, 0)))),
             override_config_producer: Some(Arc::new(config::base)),
             override_session_builder: Some(Arc::clone(&sessions)),
             job_id_generator: Some(Arc::new(Names::new())),
@@ -431,14 +429,6 @@ impl Query {
             rows += stage.task_infos.iter().map(|task| task_rows(&task.task_status)).sum::<u64>();
         }
         Ok(rows)
-    }
-}
-
-/// Rows that a task wrote, if it succeeded.
-pub(super) fn task_rows(status: &task_status::Status) -> u64 {
-    match status {
-        task_status::Status::Successful(task) => task.partitions.iter().map(|partition| partition.num_rows).sum(),
-        task_status::Status::Running(_) | task_status::Status::Failed(_) => 0,
     }
 }
 

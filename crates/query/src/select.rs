@@ -14,11 +14,12 @@ use datafusion::prelude::SessionContext;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::{broadcast, watch};
 
-use super::config::{self, Tuning};
+use super::config;
 use super::relay::Relays;
 use super::scheduler::Query;
 use super::task_memory::MemoryMode;
 use super::{Queries, blocks, failure};
+use crate::tuning::Tuning;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::query::JOB_PATH;
 use sheaf_dataflow::query::asked::Asked;

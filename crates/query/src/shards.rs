@@ -18,8 +18,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::physical::unary::unknown;
-use sheaf_dataflow::queries::Placing;
-use sheaf_dataflow::sink::{BucketEncoder, BucketLayout, SortedRows};
+use sheaf_dataflow::sink::{BucketEncoder, BucketLayout, Placing, SortedRows};
 use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::unary;
 

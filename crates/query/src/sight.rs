@@ -1,7 +1,7 @@
 //! What can be seen of a query from outside: its stages, their tasks, and how evenly rows and time fall on those. It decides
 //! nothing.
 
-mod graph;
+pub(crate) mod graph;
 mod words;
 
 use std::fmt;

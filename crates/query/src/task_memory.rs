@@ -12,7 +12,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Member;
 use super::bucket::external;
-use super::executor::QueryMemory;
+
+/// Memory that queries may take, held while any task runs.
+pub trait QueryMemory: Send + Sync {
+    /// Takes hold of as much as there is for queries: bytes, and what gives them back when dropped.
+    fn hold(&self) -> (u64, Box<dyn Send + Sync>);
+}
 
 /// Queries may take one part in this many of a worker's memory budget.
 const QUERY_SHARE: u64 = 2;

@@ -4,13 +4,17 @@
 //! | file | what it does |
 //! |---|---|
 //! | `connect/dial.rs` | one connection: resolve, connect, TLS, and a first word from the other side |
+//! | `connect/node.rs` | a node's own side: joins with a token, keeps its certificate, renews it |
 //! | `connect/peers.rs` | connections to workers, for shuffle data and partials |
 //! | `connect/wire.rs` | the stream under a connection of either side, plain or encrypted |
 
 mod dial;
+mod node;
 mod peers;
 mod wire;
 
+use node::keep_renewed;
+pub use node::{JoinError, join, join_patiently};
 pub use peers::ClusterPeers;
 pub use wire::Wire;
 
@@ -27,7 +31,6 @@ use tonic::transport::Endpoint;
 use tonic::transport::server::Server;
 use tonic::{Request, Status};
 
-use crate::pki::keep_renewed;
 use crate::secret::{Malformed, Secret};
 use crate::tls::{TlsError, TlsFiles};
 

@@ -9,6 +9,7 @@ pub mod listen;
 pub mod memory;
 pub mod metrics;
 pub mod pki;
+mod role;
 pub mod secret;
 pub mod shutdown;
 pub mod telemetry;

@@ -6,12 +6,10 @@
 //! |---|---|
 //! | `pki/authority.rs` | makes an authority, issues certificates, signs requests |
 //! | `pki/token.rs` | one-time join tokens: signed by the authority, verified without a network |
-//! | `pki/node.rs` | a node's own side: joins with a token, keeps its certificate, renews it |
 //! | `pki/store.rs` | writes keys so that nobody else reads them, and nothing is half written |
 
-mod authority;
-mod node;
-mod store;
+pub(crate) mod authority;
+pub(crate) mod store;
 mod token;
 
 use std::path::PathBuf;
@@ -20,8 +18,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::tls::TlsError;
 
 pub use authority::{Authority, CA_CERTIFICATE, CA_KEY, Issued, NodeRequest, Order};
-pub(crate) use node::keep_renewed;
-pub use node::{JoinError, join, join_patiently};
 pub use store::{write_new, write_over};
 pub use token::{MAX_TTL, Token, TokenError};
 

@@ -7,7 +7,7 @@
 use sha2::{Digest as _, Sha256};
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::auth::Role;
+use crate::role::Role;
 
 /// Environment variable that carries the secret to worker processes.
 pub const SECRET_VARIABLE: &str = "SHEAF_SECRET";

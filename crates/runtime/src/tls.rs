@@ -26,8 +26,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::auth::Role;
-
+use crate::role::Role;
 pub use files::{Material, TlsFiles, read_certificates};
 pub(crate) use files::{certificates, key, span};
 pub(crate) use leaf::ROLE_URI;

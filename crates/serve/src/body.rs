@@ -5,15 +5,16 @@ mod stream;
 use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 use sheaf_score::columns::Given;
 
-use crate::inference::HEADER_LENGTH;
+use crate::json_response::JSON;
 use crate::refusal::{Refusal, bad};
 pub use stream::{arrow, of_arrow};
 
-const JSON: &str = "application/json";
+/// The HTTP header that gives the length of the JSON part of a body.
+pub const HEADER_LENGTH: &str = "inference-header-content-length";
+
 const ARROW: &str = "application/vnd.apache.arrow.stream";
 /// Rows of a request, and rows times columns.
 const MOST_ROWS: usize = 1 << 20;
@@ -58,10 +59,6 @@ pub fn few_enough(rows: usize, columns: usize) -> Result<(), Refusal> {
     (rows <= MOST_ROWS && rows * columns <= MOST_VALUES)
         .then_some(())
         .ok_or_else(|| Refusal(StatusCode::PAYLOAD_TOO_LARGE, message()))
-}
-
-pub fn json(value: &Value) -> Response {
-    ([(header::CONTENT_TYPE, JSON)], value.to_string()).into_response()
 }
 
 /// JSON, also as Python writes it: `NaN` is a missing value, `Infinity` a number.

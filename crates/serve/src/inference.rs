@@ -16,8 +16,9 @@ use sheaf_records::registry::Record;
 use sheaf_score::columns::{Given, values};
 use sheaf_score::model::{Entrance, Opened};
 
-pub use self::binary::{HEADER_LENGTH, split_body};
-use crate::body::{self, of_columns, of_rows};
+pub use self::binary::split_body;
+use crate::body::{HEADER_LENGTH, of_columns, of_rows};
+use crate::json_response;
 use crate::refusal::{Refusal, bad};
 
 /// What a model takes and gives.
@@ -146,7 +147,7 @@ pub fn answer(record: &Record, asked: &Value, scored: &RecordBatch) -> Result<Re
         "id": asked["id"].as_str().unwrap_or_default(),
     });
     answer["outputs"] = outputs.into();
-    let Some(raw) = raw else { return Ok(body::json(&answer)) };
+    let Some(raw) = raw else { return Ok(json_response::json(&answer)) };
     let mut bytes = answer.to_string().into_bytes();
     let length = [(HEADER_LENGTH, bytes.len().to_string())];
     bytes.extend(raw);

@@ -4,6 +4,7 @@ mod body;
 mod connections;
 mod gate;
 mod inference;
+mod json_response;
 mod metrics;
 mod mlflow;
 mod refusal;

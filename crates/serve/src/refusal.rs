@@ -37,7 +37,8 @@ impl IntoResponse for Refusal {
             _ => ("BAD_REQUEST", None),
         };
         let mut response =
-            (status, crate::body::json(&json!({"error": message, "error_code": code, "message": message}))).into_response();
+            (status, crate::json_response::json(&json!({"error": message, "error_code": code, "message": message})))
+                .into_response();
         response.headers_mut().extend(more.map(|(name, value)| (name, HeaderValue::from_static(value))));
         response
     }

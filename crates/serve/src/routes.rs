@@ -17,6 +17,7 @@ use sheaf_score::model::{Entrance, Opened};
 
 use crate::body::{self, Form};
 use crate::gate::SMALL_BYTES;
+use crate::json_response;
 use crate::refusal::{Refusal, bad};
 use crate::{Site, inference, mlflow};
 
@@ -32,9 +33,11 @@ pub fn router(site: Arc<Site>) -> Router {
         .route("/version", get(async || VERSION))
         .route(
             "/v2",
-            get(async || body::json(&json!({"name": "sheaf", "version": VERSION, "extensions": ["binary_tensor_data"]}))),
+            get(async || {
+                json_response::json(&json!({"name": "sheaf", "version": VERSION, "extensions": ["binary_tensor_data"]}))
+            }),
         )
-        .route("/v2/models", get(async |State(site): Shared| body::json(&json!({"models": site.options.models}))))
+        .route("/v2/models", get(async |State(site): Shared| json_response::json(&json!({"models": site.options.models}))))
         .route("/metrics", get(metrics));
     for model in ["/v2/models/{name}", "/v2/models/{name}/versions/{version}"] {
         router = router
@@ -52,7 +55,7 @@ pub fn router(site: Arc<Site>) -> Router {
         .layer(from_fn_with_state(Arc::clone(&site), admit));
     // Load balancers have no token. The port is open only while all models are ready.
     for health in ["/ping", "/health", "/livez", "/readyz", "/v2/health/live", "/v2/health/ready"] {
-        router = router.route(health, get(async || body::json(&json!({"live": true, "ready": true}))));
+        router = router.route(health, get(async || json_response::json(&json!({"live": true, "ready": true}))));
     }
     router.with_state(site)
 }
@@ -96,13 +99,13 @@ async fn entrance(opened: &Opened, query: &Words) -> Result<Arc<Entrance>, Refus
 }
 
 async fn ready(State(site): Shared, Path(path): Path<Words>) -> Result<Response, Refusal> {
-    find(&site, &path).map(|_| body::json(&json!({"name": path.get("name"), "ready": true})))
+    find(&site, &path).map(|_| json_response::json(&json!({"name": path.get("name"), "ready": true})))
 }
 
 async fn metadata(State(site): Shared, Path(path): Path<Words>, Query(query): Query<Words>) -> Result<Response, Refusal> {
     let (_, opened) = find(&site, &path)?;
     let entrance = entrance(&opened, &query).await?;
-    Ok(body::json(&inference::metadata(&opened, &entrance)))
+    Ok(json_response::json(&inference::metadata(&opened, &entrance)))
 }
 
 async fn score(
@@ -145,7 +148,7 @@ async fn take(site: &Site, opened: Arc<Opened>, query: &Words, request: Request)
         let response = match forms.1 {
             Form::Arrow => body::arrow(&scored)?,
             _ if is_inference => inference::answer(&opened.record, &asked, &scored)?,
-            _ => body::json(&mlflow::answer(&scored)?),
+            _ => json_response::json(&mlflow::answer(&scored)?),
         };
         drop(place);
         Ok((scored.num_rows(), response))

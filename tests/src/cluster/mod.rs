@@ -24,10 +24,11 @@ use sheaf_runtime::connect::{Target, Trust};
 use sheaf_runtime::secret::{SECRET_VARIABLE, Secret};
 
 use crate::evidence::{self, Incident};
+pub use crate::process::LOOK;
 use crate::process::{Outcome, finish};
 
 pub use job::{Job, Line};
-pub use node::{Alarm, LOOK, Node};
+pub use node::{Alarm, Node};
 pub use options::{Launch, Setup};
 
 /// The longest that a test waits for anything, unless it says another time.

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// Time between two looks at a condition.
-pub const LOOK: Duration = Duration::from_millis(10);
+use crate::process::LOOK;
 
 /// A running process; it is killed when this is dropped, also by a panic.
 #[derive(Debug)]

@@ -25,7 +25,7 @@ pub use self::held::SplitPartial;
 pub(crate) use self::owner::OwnerCaches;
 use self::peers::PeerDirectory;
 use self::relay::RelayCache;
-use crate::session::Client;
+use crate::control_client::Client;
 
 /// The exchange state of one membership in the cluster. Worker numbers and step numbers mean nothing after it has ended.
 pub(crate) struct WorkerExchange {

@@ -16,8 +16,9 @@ use sheaf_runtime::memory::Grant;
 use tonic::Status;
 
 use super::{HeldPartials, WorkerExchange, lock};
+use crate::error::retryable;
 use crate::fetch;
-use crate::stage::{Bench, retryable};
+use crate::stage::Bench;
 use crate::steps::Steps;
 
 /// The number of holders that an owner reads from at once.

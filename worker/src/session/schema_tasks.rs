@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::inspect::schema_tasks::{TASK_PROTOCOL, execute};
+use sheaf_dataflow::schema_tasks::TASK_PROTOCOL;
 use sheaf_dataflow::stores::Stores;
+use sheaf_dataflow::task_dispatch::execute;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
 use sheaf_query::Member;
@@ -19,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 use tracing::{debug, info};
 
-use super::Client;
+use crate::control_client::Client;
 use crate::stage::Bench;
 
 /// The pause before a broken stream is opened again.

@@ -186,9 +186,9 @@ mod tests {
 
     use super::*;
     use crate::coverage::Block;
-    use crate::engine::Options;
     use crate::id::{Stage, Step, Term, Token};
     use crate::lease::{Tokens, Verdict};
+    use crate::options::Options;
     use crate::run::Member;
     use crate::stage::StagePlan;
 

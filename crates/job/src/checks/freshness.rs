@@ -6,7 +6,7 @@ use sheaf_learn::parameter::{Range, Unsaid, row};
 
 use super::{About, Arguments, Asks, Kind, PREPARED, Plan, Scope, Test, Verdict, planned, quoted};
 use crate::features::step::{Refusal, Written};
-use crate::file::length::Length;
+use crate::length::Length;
 
 pub const KIND: Kind = Kind {
     name: "freshness",

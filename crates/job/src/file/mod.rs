@@ -5,7 +5,6 @@
 //! `yaml` makes a tree with places, `read` holds the getters and collects errors, `params` substitutes
 //! `$name`, each file in `sections` reads one section and keeps its JSON Schema, `render` shows errors.
 
-pub(crate) mod length;
 mod params;
 mod read;
 mod render;
@@ -19,9 +18,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
+pub use crate::length::parse_duration;
 use crate::{Job, JobError};
 
-pub use length::parse_duration;
 pub use params::given_param;
 pub use render::render;
 pub use schema::schema;

@@ -12,7 +12,7 @@ use arrow_schema::DataType;
 use serde::{Deserialize, Serialize};
 
 use crate::features::zone::Zone;
-use crate::file::length::Length;
+use crate::length::Length;
 use crate::{JobError, Table};
 
 /// The name of the section and of its view.

@@ -2,13 +2,12 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ballista_core::serde::protobuf::PartitionStats;
 use ballista_core::serde::protobuf::task_status::Status;
+use ballista_core::serde::protobuf::{PartitionStats, task_status};
 use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
 use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 
 use super::{Spread, StageState, StageView, words};
-use crate::scheduler::task_rows;
 
 /// The stages of a query by their numbers.
 pub(crate) fn stages(graph: &ExecutionGraphBox) -> Vec<StageView> {
@@ -72,4 +71,12 @@ fn rows_taken(stage: &ExecutionStage, task: &TaskInfo) -> u64 {
     // Only their form for the wire tells the rows.
     let stats = locations.flatten().map(|location| location.partition_stats.into());
     stats.filter_map(|stats: PartitionStats| u64::try_from(stats.num_rows).ok()).sum()
+}
+
+/// Rows that a task wrote, if it succeeded.
+pub(crate) fn task_rows(status: &task_status::Status) -> u64 {
+    match status {
+        task_status::Status::Successful(task) => task.partitions.iter().map(|partition| partition.num_rows).sum(),
+        task_status::Status::Running(_) | task_status::Status::Failed(_) => 0,
+    }
 }

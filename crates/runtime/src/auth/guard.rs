@@ -14,7 +14,8 @@ use tower::{Layer, Service};
 use tracing::warn;
 
 use super::table::{Access, allowed};
-use super::{Line, Peer, Role, Sparing};
+use super::{Line, Peer, Sparing};
+use crate::role::Role;
 use crate::secret::Secret;
 
 /// How callers prove who they are.

@@ -1,6 +1,6 @@
 //! Which role may call which method. What is not written here is refused, whoever asks.
 
-use super::Role::{self, Client, Coordinator, Worker};
+use crate::role::Role::{self, Client, Coordinator, Worker};
 
 /// Who may call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

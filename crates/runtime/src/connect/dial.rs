@@ -15,7 +15,7 @@ use tonic::codegen::http::uri::Authority;
 
 use super::ConnectError;
 use super::wire::Wire;
-use crate::auth::Role;
+use crate::role::Role;
 use crate::tls::{Leaf, TlsFiles, client_config, joining_config, peer_config};
 
 /// For each address that a name resolves to.

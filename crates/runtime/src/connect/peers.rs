@@ -1,13 +1,9 @@
 //! Connections to workers, for shuffle data and partials: by the same trust as all else in the cluster.
 
-use std::sync::Arc;
-
-use async_trait::async_trait;
-use sheaf_query::{Peer, Peers, peer};
 use tonic::Status;
 
 use super::{Channel, ConnectError, Target, Trust, connect_peer};
-use crate::auth::Role;
+use crate::role::Role;
 
 /// Reaches the workers of a cluster.
 #[derive(Debug, Clone)]
@@ -33,13 +29,6 @@ impl ClusterPeers {
     pub async fn open_channel(&self, address: &str) -> Result<Channel, Status> {
         let target = Target { address: address.to_owned(), trust: self.trust.clone() };
         connect_peer(&target).await.map_err(|error| Status::unavailable(of_worker(&error)))
-    }
-}
-
-#[async_trait]
-impl Peers for ClusterPeers {
-    async fn connect(&self, address: &str) -> Result<Arc<dyn Peer>, Status> {
-        Ok(peer(self.open_channel(address).await?))
     }
 }
 

@@ -15,7 +15,7 @@ use x509_parser::time::ASN1Time;
 
 use super::store::{folder, write_new};
 use super::{PkiError, unix_now};
-use crate::auth::Role;
+use crate::role::Role;
 use crate::secret::{hex, random};
 use crate::tls::{Leaf, ROLE_URI, certificates, fingerprint, key};
 
@@ -25,7 +25,7 @@ pub const CA_CERTIFICATE: &str = "ca.pem";
 pub const CA_KEY: &str = "ca.key";
 
 /// Certificates are good from a little before they were made: clocks differ.
-pub(super) const BACKDATED: i64 = 300;
+pub(crate) const BACKDATED: i64 = 300;
 /// Longest life of a certificate that is issued.
 const MAX_LIFE: Duration = Duration::from_secs(825 * 86_400);
 /// Largest signing request; ours has 250 bytes.

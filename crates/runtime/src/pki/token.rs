@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::{Authority, PkiError, unix_now};
-use crate::auth::Role;
+use crate::role::Role;
 use crate::secret::{hex, random};
 use crate::tls::provider;
 

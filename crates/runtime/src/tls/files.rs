@@ -13,7 +13,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, RootCertStore};
 
 use super::{Leaf, TlsError, provider};
-use crate::auth::Role;
+use crate::role::Role;
 
 /// Certificates and keys are small; a larger file is none.
 const MAX_FILE_BYTES: u64 = 1 << 20;

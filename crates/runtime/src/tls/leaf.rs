@@ -4,7 +4,8 @@ use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 
-use crate::auth::{Peer, Role};
+use crate::auth::Peer;
+use crate::role::Role;
 use crate::secret::hex;
 
 /// How a role stands among a certificate's alternative names.

@@ -8,7 +8,7 @@ use rustls::ServerConfig;
 use tracing::{info, warn};
 
 use super::{TlsError, TlsFiles, https_config, server_config};
-use crate::auth::Role;
+use crate::role::Role;
 
 /// What tells one state of the files from another.
 type Stamp = Vec<Option<(SystemTime, u64)>>;

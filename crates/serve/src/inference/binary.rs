@@ -10,11 +10,8 @@ use axum::http::HeaderMap;
 use serde_json::Value;
 use sheaf_records::fault::Fault;
 
-use crate::body::few_enough;
+use crate::body::{HEADER_LENGTH, few_enough};
 use crate::refusal::{Refusal, bad};
-
-/// The HTTP header that gives the length of the JSON part of a body.
-pub const HEADER_LENGTH: &str = "inference-header-content-length";
 
 /// Splits a request body into its JSON and its raw tensors.
 pub fn split_body<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<(&'a [u8], &'a [u8]), Refusal> {

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::length::Length;
 use crate::{Job, Roles, Since, Split, Strata, Table, TimeSplit};
 
-use crate::file::length::Length;
 use crate::file::params;
 use crate::file::read::{Fields, Grammar, Reader, join};
 use crate::file::suggest::did_you_mean;

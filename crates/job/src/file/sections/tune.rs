@@ -9,10 +9,10 @@ use sheaf_learn::search::{Domain, Method};
 use sheaf_learn::task::Task;
 
 use super::{evaluate, space};
-use crate::file::length::Length;
 use crate::file::read::{Fields, Grammar, Reader};
 use crate::file::set;
 use crate::file::yaml::Node;
+use crate::length::Length;
 use crate::{Job, JobError, MOST_TRIALS, Split, Train, Tune};
 
 const METHODS: [(&str, Method); 4] =

@@ -14,11 +14,11 @@ use sheaf_records::retry::Backoff;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::authority::BACKDATED;
-use super::store::folder;
-use super::{PkiError, Token, TokenError, unix_now, write_over};
-use crate::auth::Role;
 use crate::connect::{Channel, ConnectError, Target, Trust, connect_to_join};
+use crate::pki::authority::BACKDATED;
+use crate::pki::store::folder;
+use crate::pki::{PkiError, Token, TokenError, unix_now, write_over};
+use crate::role::Role;
 use crate::tls::{Leaf, TlsError, TlsFiles, certificates, fingerprint};
 
 /// Key and certificate in one file, so that a renewal replaces both at once.
