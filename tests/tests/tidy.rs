@@ -1,224 +1,384 @@
-//! Tidy: every file says what it is for, rooms point one way, the words of the house.
+//! Repository rules that the compiler does not enforce: crate layering, import cycles, file headers and naming.
+//!
+//! The checks read the source files as text and assume that `rustfmt` has formatted them.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Rooms in the order of the arrows: a room may use those of lower ranks.
-const ROOMS: &[(&str, u32)] = &[
+/// The crates and their layers. A crate may depend only on crates in lower layers.
+const CRATE_LAYERS: &[(&str, u32)] = &[
     ("learn", 0),
     ("cluster", 0),
     ("job", 1),
     ("proto", 1),
-    ("dataflow", 2),
-    ("query", 3),
-    ("records", 3),
-    ("score", 4),
-    ("runtime", 4),
-    ("serve", 5),
-    ("coordinator", 5),
-    ("worker", 5),
-    ("client", 6),
-    ("tests", 7),
+    ("demo-data", 1),
+    ("storage", 2),
+    ("formats", 3),
+    ("sql", 4),
+    ("dataflow", 5),
+    ("query", 6),
+    ("records", 6),
+    ("score", 7),
+    ("runtime", 7),
+    ("serve", 8),
+    ("coordinator", 8),
+    ("worker", 8),
+    ("client", 9),
+    ("tests", 10),
 ];
 
-fn root() -> PathBuf {
+/// The crates that still have import cycles, each with the number of top-level modules in them. Only lower the numbers.
+const MODULES_IN_CYCLES: &[(&str, usize)] = &[
+    // The `Model` enum and the registry list the learners, and the learners use both.
+    ("learn", 21),
+    // A view may compute a column with a scorer, and a scorer encodes its input with a view.
+    ("dataflow", 2),
+    // The state that all stages share includes the exchange between workers, which runs parts of a stage.
+    ("worker", 7),
+    ("records", 7),
+    ("coordinator", 11),
+    ("client", 11),
+];
+
+/// The maximum length of a source file.
+const MAX_FILE_LINES: usize = 700;
+
+/// A Rust source file.
+struct SourceFile {
+    /// The path relative to the repository root.
+    path: String,
+    text: String,
+}
+
+impl SourceFile {
+    /// Returns the text before the inline test module.
+    fn code(&self) -> &str {
+        let is_inline_module = |start: &usize| {
+            let item = self.text[*start..].lines().find(|line| !line.starts_with("#["));
+            item.is_some_and(|line| line.contains("mod ") && line.ends_with('{'))
+        };
+        let start = self.text.match_indices("\n#[cfg(test)]\n").map(|(start, _)| start + 1).find(is_inline_module);
+        &self.text[..start.unwrap_or(self.text.len())]
+    }
+
+    /// Returns the file name without its extension.
+    fn stem(&self) -> &str {
+        self.path.rsplit('/').next().unwrap().trim_end_matches(".rs")
+    }
+
+    /// Returns whether the file is a test, or a module that contains only tests.
+    fn is_test(&self) -> bool {
+        self.stem() == "tests" || self.path.contains("/tests/")
+    }
+}
+
+fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
 /// Returns the directory of a crate: the services are at the root, and the supporting libraries are under `crates/`.
 fn crate_directory(name: &str) -> PathBuf {
-    let library = root().join("crates").join(name);
-    if library.exists() { library } else { root().join(name) }
+    let library = repository_root().join("crates").join(name);
+    if library.exists() { library } else { repository_root().join(name) }
 }
 
-fn rust_files(folder: &Path, out: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
-        let path = entry.path();
-        if path.is_dir() {
-            if path.file_name().unwrap() != "target" {
-                rust_files(&path, out);
-            }
-        } else if path.extension().is_some_and(|e| e == "rs") {
-            out.push(path);
-        }
-    }
+fn read_manifest(name: &str) -> String {
+    std::fs::read_to_string(crate_directory(name).join("Cargo.toml")).unwrap()
 }
 
-fn all_files() -> Vec<PathBuf> {
+/// Reads all Rust files below a directory.
+fn read_sources(directory: &Path) -> Vec<SourceFile> {
     let mut files = Vec::new();
-    for (room, _) in ROOMS {
-        rust_files(&crate_directory(room), &mut files);
+    for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() && !path.ends_with("target") {
+            files.extend(read_sources(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = std::fs::read_to_string(&path).unwrap();
+            files.push(SourceFile { path: path.strip_prefix(repository_root()).unwrap().display().to_string(), text });
+        }
     }
     files
 }
 
-fn name(path: &Path) -> String {
-    path.strip_prefix(root()).unwrap().display().to_string()
+fn read_all_sources() -> Vec<SourceFile> {
+    CRATE_LAYERS.iter().flat_map(|(name, _)| read_sources(&crate_directory(name))).collect()
 }
 
-#[test]
-fn every_file_opens_by_saying_what_it_is_for() {
-    let mute: Vec<String> =
-        all_files().iter().filter(|f| !std::fs::read_to_string(f).unwrap().starts_with("//! ")).map(|f| name(f)).collect();
-    assert!(mute.is_empty(), "files without a //! header: {mute:?}");
+/// Reads the files in a crate's `src` directory, except for modules that contain only tests.
+fn read_crate_sources(name: &str) -> Vec<SourceFile> {
+    read_sources(&crate_directory(name).join("src")).into_iter().filter(|file| !file.is_test()).collect()
 }
 
-#[test]
-fn no_file_is_a_room_of_its_own() {
-    let long: Vec<String> = all_files()
-        .iter()
-        .map(|f| (std::fs::read_to_string(f).unwrap().lines().count(), f))
-        .filter(|(lines, _)| *lines > 700)
-        .map(|(lines, f)| format!("{} ({lines} lines)", name(f)))
-        .collect();
-    assert!(long.is_empty(), "past 500 lines ask what second thing moved in; past 700 this test does: {long:?}");
+/// Reads the files that are compiled into the `sheaf` program.
+fn read_production_sources() -> Vec<SourceFile> {
+    CRATE_LAYERS.iter().filter(|(name, _)| *name != "tests").flat_map(|(name, _)| read_crate_sources(name)).collect()
 }
 
-#[test]
-fn arrows_point_one_way() {
-    for (room, rank) in ROOMS {
-        let manifest = std::fs::read_to_string(crate_directory(room).join("Cargo.toml")).unwrap();
-        for (other, other_rank) in ROOMS.iter().filter(|(other, _)| other != room) {
-            let uses = manifest
-                .lines()
-                .any(|line| line.starts_with(&format!("sheaf-{other}.")) || line.starts_with(&format!("sheaf-{other} ")));
-            assert!(!uses || other_rank < rank, "{room} must not use {other}");
-        }
+/// Returns the identifier at the start of a string, which may be empty.
+fn leading_identifier(text: &str) -> &str {
+    &text[..text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len())]
+}
+
+/// Returns the nodes of a directed graph that can be reached from `start` over at least one edge.
+fn find_reachable<'a>(graph: &'a BTreeMap<String, BTreeSet<String>>, start: &'a str) -> BTreeSet<&'a str> {
+    let (mut reached, mut pending) = (BTreeSet::new(), vec![start]);
+    while let Some(node) = pending.pop() {
+        pending.extend(graph.get(node).into_iter().flatten().map(String::as_str).filter(|next| reached.insert(*next)));
     }
+    reached
 }
 
 #[test]
-fn the_scorer_links_no_server() {
-    for room in ["score", "records", "dataflow"] {
-        let manifest = std::fs::read_to_string(crate_directory(room).join("Cargo.toml")).unwrap();
-        for server in ["sheaf-query", "sheaf-proto", "ballista", "tonic"] {
-            assert!(!manifest.contains(server), "{room} must not use {server}");
-        }
-    }
+fn every_file_has_a_module_header() {
+    let files = read_all_sources();
+    let missing: Vec<&str> = files.iter().filter(|file| !file.text.starts_with("//! ")).map(|file| file.path.as_str()).collect();
+    assert!(missing.is_empty(), "files without a `//!` header: {missing:#?}");
 }
 
-/// Names of the files of a folder that say what its list is made of.
-fn listed(folder: &str, line: &str) -> Vec<String> {
-    let mut files = Vec::new();
-    rust_files(&root().join(folder), &mut files);
-    let is_one = |file: &&PathBuf| std::fs::read_to_string(file).unwrap().contains(&format!("pub const {line}"));
-    files.iter().filter(is_one).map(|file| file.file_stem().unwrap().to_str().unwrap().to_owned()).collect()
-}
-
-/// A learner and a feature step are a file and a line: nothing else in the product knows their names.
 #[test]
-fn a_new_kind_is_a_file_and_a_line() {
-    let text = |file: &str| std::fs::read_to_string(root().join(file)).unwrap();
-    let learners = listed("crates/learn/src/algorithms", "ENTRY: Entry");
+fn module_headers_do_not_open_with_a_question_word() {
+    let opens_with_question_word = |file: &SourceFile| {
+        let first_word = leading_identifier(file.text.trim_start_matches("//! "));
+        ["What", "Who", "Where", "How", "Which", "When", "Why"].contains(&first_word)
+    };
+    let paths: Vec<String> = read_all_sources().into_iter().filter(opens_with_question_word).map(|file| file.path).collect();
+    assert!(paths.is_empty(), "start these headers with the standard name of the concept: {paths:#?}");
+}
+
+#[test]
+fn at_most_a_quarter_of_public_types_have_one_word_names() {
+    let files = read_production_sources();
+    let lines = files.iter().flat_map(|file| file.code().lines());
+    let declarations = lines.filter_map(|line| line.strip_prefix("pub ")?.split_once(' '));
+    let types = declarations.filter(|(keyword, _)| ["struct", "enum", "trait", "type"].contains(keyword));
+    let names: Vec<&str> = types.map(|(_, rest)| leading_identifier(rest)).collect();
+    let one_word: Vec<&&str> = names.iter().filter(|name| name.matches(char::is_uppercase).count() < 2).collect();
+    assert!(names.len() > 100, "found only {} public types", names.len());
     assert!(
-        learners.len() > 7
-            && learners.iter().all(|name| text("crates/learn/src/registry.rs").contains(&format!("{name}::ENTRY")))
+        one_word.len() * 4 <= names.len(),
+        "{} of {} public types have one-word names; use qualified nouns such as `ShardAssignment`: {one_word:?}",
+        one_word.len(),
+        names.len()
     );
-    let steps = listed("crates/job/src/features/steps", "STEP: Step");
-    let list = text("crates/job/src/features/steps/mod.rs");
-    assert!(steps.len() > 19 && steps.iter().all(|name| list.contains(&format!("{name}::STEP"))));
-    let checks = listed("crates/job/src/checks", "KIND: Kind");
-    let list = text("crates/job/src/checks/mod.rs");
-    assert!(checks.len() > 8 && checks.iter().all(|name| list.contains(&format!("{name}::KIND"))));
-    // Words that say something else elsewhere.
-    let words = ["sql", "drop", "keep", "normalize", "standardize", "power", "pca", "select"];
-    for file in all_files().iter().filter(|file| !name(file).starts_with("tests/") && !name(file).contains("tests")) {
-        let code = std::fs::read_to_string(file).unwrap();
-        let code = code.split("#[cfg(test)]").next().unwrap();
-        for step in steps.iter().filter(|step| !words.contains(&step.as_str())) {
-            let own = name(file) == format!("crates/job/src/features/steps/{step}.rs");
-            assert!(own || !code.contains(&format!("\"{step}\"")), "{} names the step {step}", name(file));
+}
+
+#[test]
+fn no_file_exceeds_the_line_limit() {
+    let is_long = |file: &SourceFile| file.text.lines().count() > MAX_FILE_LINES;
+    let paths: Vec<String> = read_all_sources().into_iter().filter(is_long).map(|file| file.path).collect();
+    assert!(paths.is_empty(), "split these files, which have more than {MAX_FILE_LINES} lines: {paths:#?}");
+}
+
+#[test]
+fn every_library_crate_has_a_layer() {
+    for entry in std::fs::read_dir(repository_root().join("crates")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let has_layer = CRATE_LAYERS.iter().any(|(known, _)| *known == name);
+        assert!(has_layer || name == "workspace-hack", "add `{name}` to CRATE_LAYERS");
+    }
+}
+
+#[test]
+fn crates_depend_only_on_lower_layers() {
+    for (name, layer) in CRATE_LAYERS {
+        let manifest = read_manifest(name);
+        let dependencies: Vec<&str> = manifest.lines().filter_map(|line| line.split(['.', ' ']).next()).collect();
+        for (other, other_layer) in CRATE_LAYERS {
+            let is_dependency = dependencies.contains(&format!("sheaf-{other}").as_str());
+            assert!(!is_dependency || other_layer < layer, "{name} must not depend on {other}");
         }
     }
 }
 
-/// The product's files by name, without their tests.
-fn product() -> Vec<(String, String)> {
-    let code = |file: &Path| std::fs::read_to_string(file).unwrap().split("#[cfg(test)]").next().unwrap().to_owned();
-    let files = all_files().into_iter().map(|file| (name(&file), code(&file)));
-    files.filter(|(file, _)| file.contains("/src/") && !file.contains("tests")).collect()
+#[test]
+fn scoring_crates_do_not_depend_on_server_crates() {
+    for name in ["storage", "formats", "sql", "dataflow", "records", "score"] {
+        let manifest = read_manifest(name);
+        for server in ["sheaf-query", "sheaf-proto", "ballista", "tonic"] {
+            assert!(!manifest.contains(server), "{name} must not depend on {server}");
+        }
+    }
+}
+
+/// Returns the dependencies of each package in `Cargo.lock`, including dev-dependencies. Versions are not distinguished.
+fn read_locked_dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    let lock = std::fs::read_to_string(repository_root().join("Cargo.lock")).unwrap();
+    let mut graph = BTreeMap::<String, BTreeSet<String>>::new();
+    for package in lock.split("[[package]]\nname = \"").skip(1) {
+        // A dependency is listed as ` "name",` or as ` "name version",`.
+        let dependencies = package.lines().filter_map(|line| line.strip_prefix(" \"")?.split(['"', ' ']).next());
+        graph.entry(package.split('"').next().unwrap().to_owned()).or_default().extend(dependencies.map(str::to_owned));
+    }
+    graph
 }
 
 #[test]
-fn learners_checks_and_metrics_are_named_where_they_live() {
-    let (product, mut strays) = (product(), Vec::new());
-    let mut only_in = |word: &str, homes: &[&str]| {
+fn serve_does_not_depend_on_ballista_transitively() {
+    let graph = read_locked_dependencies();
+    let find_ballista =
+        |package: &str| find_reachable(&graph, package).into_iter().find(|name| name.starts_with("ballista")).map(str::to_owned);
+    assert!(graph.contains_key("sheaf-serve") && find_ballista("sheaf-client").is_some(), "Cargo.lock was not parsed correctly");
+    assert_eq!(find_ballista("sheaf-serve"), None, "find the path with `cargo tree -p sheaf-serve -i ballista-core`");
+}
+
+/// Returns the first segment of each path in a use tree: `a` and `c` for `{a::b, c::{d, e}}`.
+fn list_first_segments(tree: &str) -> Vec<&str> {
+    if !tree.starts_with('{') {
+        return vec![leading_identifier(tree)];
+    }
+    let (mut segments, mut depth) = (Vec::new(), 0);
+    for (at, c) in tree.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (0, _) => break,
+            (1, '{' | ',') => segments.push(leading_identifier(tree[at + 1..].trim_start())),
+            _ => {}
+        }
+    }
+    segments
+}
+
+/// Returns, for each top-level module of a crate, the other top-level modules that its non-test code refers to.
+fn build_import_graph(name: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let mut graph = BTreeMap::<String, BTreeSet<String>>::new();
+    for file in read_crate_sources(name) {
+        let relative = file.path.split_once("/src/").unwrap().1.trim_end_matches(".rs").trim_end_matches("/mod");
+        let module_path: Vec<&str> = relative.split('/').collect();
+        let lines: Vec<&str> = file.code().lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        let code = lines.join("\n");
+        // A path reaches the crate root through `crate::`, or through one `super::` for each level of nesting.
+        for prefix in ["crate::".to_owned(), "super::".repeat(module_path.len())] {
+            let targets = code.split(&prefix).skip(1).flat_map(list_first_segments).filter(|target| *target != module_path[0]);
+            graph.entry(module_path[0].to_owned()).or_default().extend(targets.map(str::to_owned));
+        }
+    }
+    graph
+}
+
+#[test]
+fn use_trees_are_split_at_their_top_level() {
+    assert_eq!(list_first_segments("stores::{Remote, Stores};"), ["stores"]);
+    assert_eq!(list_first_segments("{a::b,\n    c::{d, e}, f};\nfn g(h: u8, i: u8) {}"), ["a", "c", "f"]);
+}
+
+#[test]
+fn top_level_modules_form_no_import_cycles() {
+    for (name, _) in CRATE_LAYERS {
+        let graph = build_import_graph(name);
+        let is_in_cycle = |module: &&String| find_reachable(&graph, module).contains(module.as_str());
+        let cyclic: Vec<&String> = graph.keys().filter(is_in_cycle).collect();
+        let allowed = MODULES_IN_CYCLES.iter().find(|(known, _)| known == name).map_or(0, |(_, count)| *count);
+        assert!(
+            cyclic.len() <= allowed,
+            "{name} may have {allowed} modules in import cycles, but has {cyclic:?}; move the shared items to a lower module"
+        );
+        assert!(cyclic.len() >= allowed, "lower the number for {name} in MODULES_IN_CYCLES to {}", cyclic.len());
+    }
+}
+
+/// Returns the files of a crate that declare a public constant of this name.
+fn find_declaring_files(name: &str, constant: &str) -> Vec<SourceFile> {
+    let declaration = format!("\npub const {constant}: ");
+    read_crate_sources(name).into_iter().filter(|file| file.code().contains(&declaration)).collect()
+}
+
+#[test]
+fn every_learner_feature_step_and_check_is_registered() {
+    for (name, constant, at_least) in [("learn", "ENTRY", 8), ("job", "STEP", 20), ("job", "KIND", 9)] {
+        let (declaring, sources) = (find_declaring_files(name, constant), read_crate_sources(name));
+        assert!(declaring.len() >= at_least, "only {} files of {name} declare `{constant}`", declaring.len());
+        let count_entries = |registry: &&SourceFile| registry.code().matches(&format!("::{constant},")).count();
+        let registry = sources.iter().max_by_key(count_entries).unwrap();
+        for file in declaring {
+            let entry = format!("{}::{constant}", file.stem());
+            assert!(registry.code().contains(&entry), "add `{entry}` to {}", registry.path);
+        }
+    }
+}
+
+/// Adding a learner, a feature step, a check or a metric must not require changes elsewhere.
+#[test]
+fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined() {
+    let (sources, mut violations) = (read_production_sources(), Vec::new());
+    let mut allow_only_in = |word: &str, home: &str| {
         let quoted = format!("\"{word}\"");
-        let others = product.iter().filter(|(file, _)| !homes.iter().any(|home| file.starts_with(*home)));
-        strays.extend(others.filter(|(_, code)| code.contains(&quoted)).map(|(file, _)| format!("{file} names {word}")));
+        let others = sources.iter().filter(|file| !file.path.contains(home) && file.code().contains(&quoted));
+        violations.extend(others.map(|file| format!("{} contains {quoted}", file.path)));
     };
     for learner in sheaf_learn::registry::learners() {
-        only_in(learner.name, &[&format!("crates/learn/src/algorithms/{}.rs", learner.name)]);
+        allow_only_in(learner.name, &format!("/algorithms/{}.rs", learner.name));
     }
-    // Words that say something else elsewhere.
-    let words = ["length", "null_fraction", "range", "regex", "sql"];
-    for check in sheaf_job::reference::KINDS.iter().filter(|check| !words.contains(&check.name)) {
-        only_in(check.name, &[&format!("crates/job/src/checks/{}.rs", check.name)]);
+    // The names in the `ambiguous` lists also have unrelated meanings.
+    let ambiguous = ["sql", "drop", "keep", "normalize", "standardize", "power", "pca", "select"];
+    for step in find_declaring_files("job", "STEP").iter().filter(|step| !ambiguous.contains(&step.stem())) {
+        allow_only_in(step.stem(), &step.path);
     }
-    // Also objectives, figures of drift, aims of a threshold, and what comparisons and reports single out.
-    let words = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc"];
-    for metric in sheaf_learn::metrics::all().filter(|metric| !words.contains(&metric.name)) {
-        only_in(metric.name, &["crates/learn/src/metrics/"]);
+    let ambiguous = ["length", "null_fraction", "range", "regex", "sql"];
+    for check in sheaf_job::reference::KINDS.iter().filter(|check| !ambiguous.contains(&check.name)) {
+        allow_only_in(check.name, &format!("/checks/{}.rs", check.name));
     }
-    assert!(strays.is_empty(), "{strays:#?}");
+    // These are also objectives, drift metrics or threshold goals, or reports single them out.
+    let ambiguous = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc"];
+    for metric in sheaf_learn::metrics::all().filter(|metric| !ambiguous.contains(&metric.name)) {
+        allow_only_in(metric.name, "learn/src/metrics/");
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
-/// A `match` over all kinds would have to hear of a new one.
+/// A `match` over all model variants would have to change for every new one.
 #[test]
-fn no_file_lists_the_kinds_of_model() {
-    for (file, code) in product() {
-        let lists = sheaf_learn::model::KINDS.iter().all(|(kind, _)| code.contains(&format!("Model::{kind}(")));
-        assert!(!lists, "{file} names every kind of model: ask `Kind` instead");
+fn no_file_matches_on_every_model_variant() {
+    for file in read_production_sources() {
+        let lists_all = sheaf_learn::model::KINDS.iter().all(|(kind, _)| file.code().contains(&format!("Model::{kind}(")));
+        assert!(!lists_all, "{} matches on every model variant; add a method to the models' trait instead", file.path);
     }
 }
 
 #[test]
-fn pure_rooms_stay_pure() {
-    for room in ["learn", "cluster"] {
-        let manifest = std::fs::read_to_string(crate_directory(room).join("Cargo.toml")).unwrap();
+fn pure_crates_use_no_io_clocks_or_threads() {
+    for name in ["learn", "cluster"] {
+        let manifest = read_manifest(name);
         let dependencies = manifest.split("[dev-dependencies]").next().unwrap();
         for banned in ["tokio", "tonic", "arrow", "rand", "chrono", "object_store"] {
-            assert!(!dependencies.lines().any(|l| l.starts_with(banned)), "{room} must not depend on {banned}");
+            assert!(!dependencies.lines().any(|line| line.starts_with(banned)), "{name} must not depend on {banned}");
         }
-        let mut files = Vec::new();
-        rust_files(&crate_directory(room).join("src"), &mut files);
-        for file in files {
-            let text = std::fs::read_to_string(&file).unwrap();
-            let code = text.split("#[cfg(test)]").next().unwrap();
+        for file in read_crate_sources(name) {
             for banned in ["std::fs", "std::net", "SystemTime", "Instant::now", "std::thread"] {
-                assert!(!code.contains(banned), "{} uses {banned}", name(&file));
+                assert!(!file.code().contains(banned), "{} uses {banned}", file.path);
             }
         }
     }
 }
 
+/// The results of libm functions differ between platforms, so models would not be bit-for-bit reproducible.
 #[test]
-fn kernels_call_no_library_functions() {
-    let mut files = Vec::new();
-    rust_files(&root().join("crates/learn/src/kernels"), &mut files);
-    rust_files(&root().join("crates/learn/src/math"), &mut files);
-    files.push(root().join("crates/learn/src/math.rs"));
-    for file in files {
-        let text = std::fs::read_to_string(&file).unwrap();
-        let code = text.split("#[cfg(test)]").next().unwrap();
-        let of_libm = "exp exp2 exp_m1 ln ln_1p log log2 log10 powf powi cbrt hypot sin cos tan sin_cos asin acos atan atan2 \
-                       sinh cosh tanh asinh acosh atanh mul_add";
-        // Products of matrices are chains of fused products, with registers of their own.
-        let fuses = name(&file) == "crates/learn/src/kernels/level/single.rs";
-        let of_libm = if fuses { of_libm.trim_end_matches("mul_add") } else { of_libm };
-        for banned in of_libm.split_whitespace().flat_map(|name| [format!(".{name}("), format!("f64::{name}")]) {
-            assert!(!code.contains(&banned), "{} calls {banned}, whose bits vary by machine", name(&file));
+fn learn_calls_no_libm_functions() {
+    let banned = "exp exp2 exp_m1 ln ln_1p log log2 log10 powf powi cbrt hypot sin cos tan sin_cos asin acos atan atan2 \
+                  sinh cosh tanh asinh acosh atanh";
+    let calls = |file: &SourceFile, function: &str| {
+        [format!(".{function}("), format!("f64::{function}"), format!("f32::{function}")]
+            .iter()
+            .any(|call| file.code().contains(call))
+    };
+    let files = read_crate_sources("learn");
+    for file in &files {
+        for function in banned.split_whitespace() {
+            assert!(!calls(file, function), "{} calls `{function}`; use the implementation in `math`", file.path);
         }
     }
+    // Matrix multiplication is defined as chains of fused multiply-adds. Its `f32` SIMD type is the only place for them.
+    let fused: Vec<&str> = files.iter().filter(|file| calls(file, "mul_add")).map(|file| file.path.as_str()).collect();
+    assert!(matches!(fused[..], [path] if path.contains("/kernels/")), "only one kernel file may call `mul_add`: {fused:?}");
 }
 
 #[test]
-fn no_unfinished_work() {
-    for file in all_files().into_iter().filter(|f| !f.ends_with("tidy.rs")) {
+fn no_file_contains_stubs_ignored_tests_or_long_sleeps() {
+    for file in read_all_sources().into_iter().filter(|file| !file.path.ends_with(file!())) {
         // The only reason to ignore a test is that it belongs to the full tier.
-        let text = std::fs::read_to_string(&file).unwrap().replace("#[ignore = \"full tier\"]", "");
+        let text = file.text.replace("#[ignore = \"full tier\"]", "");
         for banned in ["todo!(", "unimplemented!(", "#[ignore", "thread::sleep(Duration::from_secs"] {
-            assert!(!text.contains(banned), "{} holds {banned}", name(&file));
+            assert!(!text.contains(banned), "{} contains {banned}", file.path);
         }
     }
 }
@@ -226,27 +386,25 @@ fn no_unfinished_work() {
 /// With `autotests = false`, Cargo silently skips a test file that no binary includes.
 #[test]
 fn every_integration_test_file_is_in_the_one_test_binary_of_its_crate() {
-    for (room, _) in ROOMS {
-        let manifest = std::fs::read_to_string(crate_directory(room).join("Cargo.toml")).unwrap();
-        assert!(manifest.contains("\nautotests = false\n"), "{room}/Cargo.toml must set `autotests = false`");
+    for (name, _) in CRATE_LAYERS {
+        let manifest = read_manifest(name);
+        assert!(manifest.contains("\nautotests = false\n"), "{name}/Cargo.toml must set `autotests = false`");
         assert!(
             manifest.matches("[[test]]").count() <= 1,
-            "{room} has several integration-test binaries; make them modules of one"
+            "{name} has several integration-test binaries; make them modules of one"
         );
-        let folder = crate_directory(room).join("tests");
-        if !folder.exists() {
+        let directory = crate_directory(name).join("tests");
+        if !directory.exists() {
             continue;
         }
-        let mut files = Vec::new();
-        rust_files(&folder, &mut files);
-        for file in files.iter().filter(|file| !file.ends_with("main.rs")) {
-            let module = if file.ends_with("mod.rs") { file.parent().unwrap().to_owned() } else { file.with_extension("") };
+        for file in read_sources(&directory).iter().filter(|file| file.stem() != "main") {
+            let module = repository_root().join(file.path.trim_end_matches(".rs").trim_end_matches("/mod"));
             let (parent, stem) = (module.parent().unwrap(), module.file_name().unwrap().to_str().unwrap());
             let parents = [parent.join("main.rs"), parent.join("mod.rs"), parent.with_extension("rs")];
             let mut sources = parents.iter().filter(|path| path.exists()).map(|path| std::fs::read_to_string(path).unwrap());
             let is_module = sources.any(|source| source.lines().any(|line| line == format!("mod {stem};")));
             let is_root = manifest.contains(&format!("path = \"tests/{stem}.rs\""));
-            assert!(is_module || is_root, "{} is never compiled; add `mod {stem};` to its parent module", name(file));
+            assert!(is_module || is_root, "{} is never compiled; add `mod {stem};` to its parent module", file.path);
         }
     }
 }
