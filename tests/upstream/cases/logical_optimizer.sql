@@ -1,0 +1,60 @@
+-- Defects of DataFusion's logical optimizer.
+-- The format is described in ../case_file.rs, and the tables are in tables.sql.
+
+-- case: filter_below_global_aggregate
+-- A constant filter is pushed below an aggregate without GROUP BY, which still returns its row.
+-- workaround: crates/sql/src/optimizer.rs
+-- actual: 1, NULL
+-- correct: no rows
+SELECT * FROM (SELECT 1 AS c, min(k) AS m FROM items) WHERE c = 3;
+
+-- case: distinct_split_changes_type
+-- Splitting an aggregate for DISTINCT changes the type of a decimal sum.
+-- workaround: crates/sql/src/optimizer.rs
+-- actual: error: Invalid comparison operation
+-- correct: 2
+SELECT count(DISTINCT k) FROM (SELECT k, CAST(y AS DECIMAL(12, 3)) AS p FROM events) HAVING sum(p) <> max(p);
+
+-- case: unwrapped_decimal_cast
+-- A cast that drops decimal digits is removed from a comparison.
+-- workaround: crates/sql/src/workarounds/cast_unwrapping.rs
+-- actual: false
+-- correct: true
+SELECT CAST(p AS BIGINT) = 20 FROM (VALUES (CAST(20.26 AS DECIMAL(6, 2)))) AS t (p);
+
+-- case: unwrapped_try_cast
+-- A TRY_CAST that can give null is removed from a comparison.
+-- workaround: crates/sql/src/workarounds/cast_unwrapping.rs
+-- actual: true
+-- correct: NULL
+SELECT TRY_CAST(n AS TINYINT) > 5 FROM (VALUES (300)) AS t (n);
+
+-- case: unwrapped_time_unit_cast
+-- A timestamp literal is truncated to the unit of the column that it is compared with.
+-- workaround: crates/sql/src/workarounds/cast_unwrapping.rs
+-- actual: true
+-- correct: false
+SELECT t >= TIMESTAMP '1970-01-01 00:00:20.0005' FROM (VALUES (to_timestamp_millis(20000))) AS v (t);
+
+-- case: unwrapped_time_zone_cast
+-- A cast that assigns a time zone is removed from a comparison.
+-- workaround: crates/sql/src/workarounds/cast_unwrapping.rs
+-- actual: false
+-- correct: true
+SELECT (t AT TIME ZONE 'Europe/Berlin') = '2024-01-01T11:00:00Z'
+FROM (VALUES (TIMESTAMP '2024-01-01 12:00:00')) AS v (t);
+
+-- case: unique_key_after_unnest
+-- A group key is still taken to be unique after `unnest`.
+-- workaround: crates/sql/src/workarounds/functional_dependencies.rs
+-- actual: 2; 2; 3; 3
+-- correct: 2; 3
+SELECT DISTINCT k FROM (SELECT k, unnest([1, 2]) FROM (SELECT k FROM events GROUP BY k));
+
+-- case: unique_key_after_group_by
+-- A former unique key is taken to determine the other keys of a later GROUP BY.
+-- workaround: crates/sql/src/workarounds/functional_dependencies.rs
+-- actual: 2; 2; 3
+-- correct: 2; 3
+SELECT DISTINCT k FROM (SELECT g.k, y FROM (SELECT k FROM items GROUP BY k) AS g JOIN events ON g.k = events.k
+GROUP BY g.k, y);

@@ -1,0 +1,44 @@
+-- Information that datafusion-proto loses when it serializes a physical plan.
+-- The format is described in ../case_file.rs, and the tables are in tables.sql.
+
+-- case: serialized_ignore_nulls
+-- A window function loses IGNORE NULLS.
+-- workaround: crates/sql/src/workarounds/window_ignore_nulls.rs
+-- engine: proto
+-- actual: 1; 3; NULL
+-- correct: 1; 1; 3
+SELECT last_value(nullif(k, 2)) IGNORE NULLS OVER (ORDER BY k) FROM items;
+
+-- case: serialized_reversed_window
+-- A window function that the optimizer reversed loses its direction.
+-- workaround: crates/sql/src/workarounds/window_ignore_nulls.rs
+-- engine: proto
+-- actual: 1, 2, 2; 2, 3, 3; 3, NULL, NULL
+-- correct: 1, NULL, 2; 2, 1, 3; 3, 2, NULL
+SELECT k, lag(k) OVER (ORDER BY k) AS a, lag(k) OVER (ORDER BY k DESC) AS b FROM items;
+
+-- case: serialized_window_filter
+-- A window aggregate loses its FILTER.
+-- workaround: crates/sql/src/sql/rules/windows.rs
+-- engine: proto
+-- actual: 3; 3; 3
+-- correct: 1; 1; 1
+SELECT count(*) FILTER (WHERE k > 2) OVER () FROM items;
+
+-- case: serialized_empty_grouping_sets
+-- Grouping sets that are all empty return no rows after serialization.
+-- workaround: crates/sql/src/workarounds/empty_grouping_sets.rs
+-- engine: proto
+-- actual: no rows
+-- correct: 6; 6
+SELECT sum(k) FROM items GROUP BY GROUPING SETS ((), ());
+
+-- case: serialized_deep_plan
+-- A deeply nested plan exceeds protobuf's recursion limit.
+-- workaround: crates/query/src/workarounds/deep_plans.rs
+-- engine: proto
+-- actual: error: recursion limit reached
+-- correct: 1; 2; 3
+SELECT k + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1
++ 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1 + 1 - 1
+FROM items;

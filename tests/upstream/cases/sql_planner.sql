@@ -1,0 +1,72 @@
+-- Defects of DataFusion's SQL parser and planner.
+-- The format is described in ../case_file.rs, and the tables are in tables.sql.
+
+-- case: distinct_from_precedence
+-- `IS DISTINCT FROM` takes a following AND or OR into its right operand.
+-- workaround: crates/sql/src/workarounds/distinct_from_precedence.rs
+-- actual: true
+-- correct: false
+SELECT true IS DISTINCT FROM true AND false;
+
+-- case: ignore_nulls_after_nested_call
+-- IGNORE NULLS after a nested call is attached to that call and ignored.
+-- workaround: crates/sql/src/workarounds/ignore_nulls_placement.rs
+-- actual: NULL; NULL
+-- correct: 5; NULL
+SELECT first_value(abs(v) IGNORE NULLS) OVER (ORDER BY i) FROM (VALUES (1, NULL), (2, 5)) AS t (i, v);
+
+-- case: aggregate_name_collision
+-- Aggregates that differ only in parentheses or casts get the same name and are rejected.
+-- workaround: crates/sql/src/workarounds/aggregate_name_collisions.rs
+-- actual: error: duplicate unqualified field name
+-- correct: 200, 66
+SELECT sum((k + 1) * x) AS a, sum(k + 1 * x) AS b FROM items;
+
+-- case: using_in_outer_join
+-- The common column of USING is null for unmatched rows of an outer join.
+-- workaround: crates/sql/src/sql/syntax/using.rs
+-- actual: 2; 2; 3; NULL
+-- correct: 1; 2; 2; 3
+SELECT k FROM events FULL JOIN items USING (k);
+
+-- case: named_window_inheritance
+-- A window that extends a named window loses its PARTITION BY.
+-- workaround: crates/sql/src/sql/syntax/windows.rs
+-- actual: 11; 18; 5
+-- correct: 11; 5; 7
+SELECT sum(y) OVER (w ORDER BY y) FROM events WINDOW w AS (PARTITION BY k);
+
+-- case: wildcard_ilike
+-- `* ILIKE` is ignored.
+-- workaround: crates/sql/src/sql/syntax/star.rs
+-- actual: 1, 10
+-- correct: 10
+SELECT * ILIKE 'x' FROM items WHERE k = 1;
+
+-- case: wildcard_replace_unknown
+-- `* REPLACE` of a column that does not exist is ignored.
+-- workaround: crates/sql/src/sql/syntax/star.rs
+-- actual: 1, 10
+-- correct: error:
+SELECT * REPLACE (0 AS missing) FROM items WHERE k = 1;
+
+-- case: except_all
+-- EXCEPT ALL and INTERSECT ALL do not count duplicates. Sheaf rejects them.
+-- workaround: crates/sql/src/sql/text.rs
+-- actual: no rows
+-- correct: 2
+SELECT k FROM events EXCEPT ALL SELECT k FROM items;
+
+-- case: ignored_clause
+-- Clauses such as PREWHERE are parsed and then ignored. Sheaf rejects them.
+-- workaround: crates/sql/src/sql/text.rs
+-- actual: 1; 2; 3
+-- correct: 1
+SELECT k FROM items PREWHERE k = 1;
+
+-- case: non_null_boolean_test
+-- `IS TRUE` and similar tests are nullable in the physical plan only, which fails a schema check.
+-- workaround: crates/sql/src/session.rs
+-- actual: error: Physical input schema should be the same
+-- correct: false
+SELECT bool_and(b) FROM (SELECT (nullif(k, 2) > 1) IS TRUE AS b, x FROM items ORDER BY x LIMIT 2);

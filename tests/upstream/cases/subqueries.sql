@@ -1,0 +1,74 @@
+-- Defects in DataFusion's conversion of subqueries to joins.
+-- The format is described in ../case_file.rs, and the tables are in tables.sql.
+
+-- case: scalar_subquery_with_several_rows
+-- A scalar subquery with several rows multiplies the outer rows when it becomes a join, as it does on Ballista.
+-- workaround: crates/sql/src/sql/rules/subqueries.rs
+-- set: datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery = false
+-- actual: 5; 6; 7
+-- correct: error:
+SELECT (SELECT y FROM events) FROM items WHERE k = 1;
+
+-- case: empty_scalar_subquery
+-- An empty scalar subquery is taken to be non-null.
+-- workaround: crates/sql/src/sql/rules/subqueries.rs
+-- set: datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery = false
+-- actual: NULL
+-- correct: 2
+SELECT coalesce((SELECT 1 FROM events WHERE y > 9), 2);
+
+-- case: in_subquery_with_null
+-- IN gives false instead of null below OR, NOT or IS NULL.
+-- workaround: crates/sql/src/sql/rules/subqueries.rs
+-- actual: no rows
+-- correct: 1; 3
+SELECT k FROM items WHERE (k IN (SELECT nullif(k, 3) FROM events)) IS NULL;
+
+-- case: in_subquery_in_select_list
+-- IN and EXISTS are not supported in a SELECT list.
+-- workaround: crates/sql/src/sql/rules/subqueries.rs
+-- actual: error: Physical plan does not support logical expression InSubquery
+-- correct: false; true; true
+SELECT k IN (SELECT k FROM events) FROM items;
+
+-- case: count_bug_in_exists
+-- A correlated aggregate has no row for outer rows without a match (the "count bug").
+-- workaround: crates/sql/src/workarounds/correlated_aggregates.rs
+-- actual: 2; 3
+-- correct: 1; 2; 3
+SELECT k FROM items WHERE EXISTS (SELECT count(*) FROM events WHERE events.k = items.k);
+
+-- case: count_bug_in_lateral_having
+-- HAVING in a lateral aggregate does not remove the outer row.
+-- workaround: crates/sql/src/workarounds/correlated_aggregates.rs
+-- actual: 1; 2; 3
+-- correct: 2
+SELECT k FROM items, LATERAL (SELECT count(*) AS n FROM events WHERE events.k = items.k HAVING count(*) > 1) AS z;
+
+-- case: correlation_below_window
+-- A correlated predicate is moved above a window function.
+-- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- actual: 5, 1; 6, 2; 7, 3
+-- correct: 5, 1; 6, 2; 7, 1
+SELECT y, r FROM items, LATERAL (SELECT y, rank() OVER (ORDER BY y) AS r FROM events WHERE events.k = items.k) AS z;
+
+-- case: correlation_below_grouping_sets
+-- A correlated predicate is moved above grouping sets. Sheaf rejects the query.
+-- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- actual: 2; 3
+-- correct: 1; 2; 3
+SELECT k FROM items WHERE EXISTS (SELECT 1 FROM events WHERE events.k = items.k GROUP BY ROLLUP (y));
+
+-- case: correlation_by_cast
+-- A subquery that is correlated by a cast is grouped by the uncast column, which multiplies outer rows.
+-- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- actual: 1; 1
+-- correct: 2
+SELECT (SELECT count(*) FROM (VALUES (1.1), (1.2)) AS t (v) WHERE CAST(v AS BIGINT) = k) FROM items WHERE k = 1;
+
+-- case: correlation_name_collision
+-- Decorrelation confuses columns that have the same name.
+-- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- actual: error: which would be ambiguous
+-- correct: 20
+SELECT x FROM items WHERE x IN (SELECT y * 4 AS k FROM events WHERE events.k = items.k);
