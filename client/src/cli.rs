@@ -18,7 +18,6 @@ use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::telemetry::LogFormat;
 
 use crate::command::pki::PkiCommand;
-use crate::generate;
 use crate::render::format;
 pub use at_work::{AlertArgs, CleanArgs, KeepArgs, MonitorArgs, ServeArgs, StoreCommand};
 pub use cluster::{
@@ -473,14 +472,14 @@ pub fn parse() -> Result<Cli, Exit> {
 
 /// What can be generated, for values, completion and errors.
 fn dataset_names() -> clap::builder::PossibleValuesParser {
-    let value = |d: &generate::Dataset| clap::builder::PossibleValue::new(d.name).help(d.about);
-    generate::DATASETS.iter().map(value).collect::<Vec<_>>().into()
+    let value = |d: &sheaf_demo_data::Dataset| clap::builder::PossibleValue::new(d.name).help(d.about);
+    sheaf_demo_data::DATASETS.iter().map(value).collect::<Vec<_>>().into()
 }
 
 /// `examples`, then the usual size of each dataset.
 fn datasets(examples: &str) -> String {
-    let line = |d: &generate::Dataset| format!("\n  {:<16} {:>9} {}", d.name, format::count(d.rows), d.counts);
-    let sizes: String = generate::DATASETS.iter().map(line).collect();
+    let line = |d: &sheaf_demo_data::Dataset| format!("\n  {:<16} {:>9} {}", d.name, format::count(d.rows), d.counts);
+    let sizes: String = sheaf_demo_data::DATASETS.iter().map(line).collect();
     format!("Usual sizes:{sizes}\n\n{examples}")
 }
 
@@ -503,6 +502,24 @@ mod tests {
     #[test]
     fn the_grammar_is_sound() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn renamed_flags_accept_their_older_spelling() {
+        for (line, flag, older) in [
+            ("sheaf jobs list FLAG", "--queries", "--questions"),
+            ("sheaf models promote m@1 FLAG reviewed", "--reason", "--why"),
+            ("sheaf models rollback m FLAG drift", "--reason", "--why"),
+            ("sheaf triggers add retrain job.yaml --on-limit m FLAG 2h", "--cooldown", "--again"),
+            ("sheaf worker --join localhost:7433 FLAG 15min", "--reconnect-timeout", "--give-up-after"),
+        ] {
+            let parse = |flag| {
+                let parsed = Cli::try_parse_from(line.replace("FLAG", flag).split(' '));
+                parsed.map(|cli| format!("{cli:?}")).map_err(|error| error.to_string())
+            };
+            assert!(parse(flag).is_ok(), "{line}: {:?}", parse(flag));
+            assert_eq!(parse(flag), parse(older));
+        }
     }
 
     #[test]

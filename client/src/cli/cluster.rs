@@ -171,7 +171,7 @@ pub struct WorkerArgs {
     #[arg(long, value_name = "LOCATION")]
     pub allow: Vec<String>,
     /// Ends after this time without a coordinator [default: tries for ever]
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long = "reconnect-timeout", alias = "give-up-after", value_name = "TIME", value_parser = duration)]
     pub give_up_after: Option<Duration>,
     /// Time to finish what is under way when asked to leave; then it is handed back
     #[arg(long, default_value = "25s", value_name = "TIME", value_parser = duration)]

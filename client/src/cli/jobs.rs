@@ -91,7 +91,7 @@ pub struct JobsListArgs {
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
     /// Questions in SQL in place of jobs: those that run and those that ended lately
-    #[arg(long, conflicts_with = "namespace")]
+    #[arg(long = "queries", alias = "questions", conflicts_with = "namespace")]
     pub questions: bool,
     /// At most so many; 0: all
     #[arg(long, default_value_t = 50, value_name = "N")]

@@ -66,7 +66,7 @@ pub struct AliasArgs {
     #[arg(default_value = "production")]
     pub alias: String,
     /// The reason, for the history
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    #[arg(long = "reason", alias = "why", default_value = "", hide_default_value = true, value_name = "TEXT")]
     pub why: String,
 }
 

@@ -72,7 +72,8 @@ pub struct AddTriggerArgs {
     #[arg(long, group = "cause", value_name = "NAME@ALIAS")]
     pub on_limit: Option<String>,
     /// Time after which a limit that stays broken counts again
-    #[arg(long, default_value = "1d", value_parser = duration, value_name = "TIME", conflicts_with_all = ["cron", "after", "on_files"])]
+    #[arg(long = "cooldown", alias = "again", default_value = "1d", value_parser = duration, value_name = "TIME")]
+    #[arg(conflicts_with_all = ["cron", "after", "on_files"])]
     pub again: Duration,
     /// Namespace of its jobs [default: that of the context]
     #[arg(long)]

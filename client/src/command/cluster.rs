@@ -154,6 +154,7 @@ pub fn worker_json(w: &v1::WorkerSummary) -> Value {
         "cache_bytes": w.cache_bytes,
         "spilled_bytes": w.spilled_bytes,
         "level": w.level,
+        "assigned_shards": w.owed_shards,
         "owed_shards": w.owed_shards,
         "query_tasks": w.query_tasks,
         "blocks": w.blocks,

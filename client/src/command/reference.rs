@@ -128,7 +128,10 @@ fn parameters(look: &Look, rows: &[Param]) -> String {
 
 fn of_param(param: &Param) -> Value {
     let [name, value, unsaid, doc, _] = reference::in_words(param);
-    json!({"name": name, "value": value, "unsaid": unsaid, "doc": doc, "also_called": param.same, "schema": param.schema()})
+    json!({
+        "name": name, "value": value, "default": unsaid, "unsaid": unsaid, "doc": doc, "also_called": param.same,
+        "schema": param.schema()
+    })
 }
 
 fn of_learner(entry: &Entry) -> Value {

@@ -119,6 +119,7 @@ fn going(question: &v1::QuestionSummary) -> String {
 pub fn question_json(question: &v1::QuestionSummary) -> Value {
     let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
     json!({
+        "query": question.question,
         "question": question.question,
         "asker": question.asker,
         "user": text(&question.user),
@@ -156,6 +157,12 @@ pub fn stages_json(stages: &[v1::QueryStage]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_has_the_query_id_under_both_keys() {
+        let json = question_json(&v1::QuestionSummary { question: "q1".into(), ..Default::default() });
+        assert_eq!((&json["query"], &json["question"]), (&json!("q1"), &json!("q1")));
+    }
 
     #[test]
     fn a_card_says_who_asked_and_where_the_skew_is() {

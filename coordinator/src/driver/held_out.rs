@@ -82,7 +82,9 @@ impl HeldOut {
                     let documents = &lane.driver.context.documents;
                     let model =
                         if self.job.evaluate.chooses() { Some(documents.put(&(&scoring, &fitted.model)).await?) } else { None };
-                    let gave_up = !fitted.converged && learners[0].params.contains_key(outlook::NAME);
+                    let may_prune =
+                        [outlook::NAME, outlook::OLDER_NAME].iter().any(|name| learners[0].params.contains_key(*name));
+                    let gave_up = !fitted.converged && may_prune;
                     let mut warnings = fitted.warnings.clone();
                     if measured.rows == 0 {
                         warnings

@@ -132,6 +132,7 @@ pub(super) const PARAMS: &[Param] = {
         CLASS_WEIGHT,
         row("early_stopping", STOPPING, Is("false"), "stop when the validation loss has not fallen for so many trees (of multiclass: for each class); the best stay"),
         row(outlook::NAME, FROM_0, Depends("none"), "stop when the validation loss, at its pace, will not fall to this; searches set it to that of their best trial"),
+        row(outlook::OLDER_NAME, FROM_0, Depends("none"), "older name of `prune_above`"),
         row("boosting", Word(&["gbdt", "dart"]), Is("gbdt"), "each tree corrects all before it, or (dart) some are dropped while it is grown").same(&["boosting_type"]),
         row("drop_rate", PART, Is("0.1"), "dart: share of trees that are dropped").same(&["rate_drop"]),
         row("max_drop", COUNT, Is("50"), "dart: most trees that are dropped at once"),
@@ -172,8 +173,9 @@ pub fn from_params(params: &BTreeMap<String, Value>, schema: &Schema, level: Lev
         let error = LearnError::param("monotone", "not with this objective");
         return Err(error.hint("its leaves are quantiles of residuals, which keep no order"));
     }
-    if params.get(outlook::NAME).is_some_and(|bar| !bar.is_null()) {
-        settings.give_up_above = Some(params.number(outlook::NAME)?);
+    let is_set = |name: &&str| params.get(name).is_some_and(|bar| !bar.is_null());
+    if let Some(name) = [outlook::NAME, outlook::OLDER_NAME].into_iter().find(is_set) {
+        settings.give_up_above = Some(params.number(name)?);
     }
     settings.earlier = warm_start::earlier(&params, objective, schema)?.map(Arc::new);
     Ok(Boosting { settings, objective, class_weight, level, schema: schema.clone() })
@@ -296,4 +298,25 @@ fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnErro
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {
     from_params(params, &Schema::default(), Level::detect()).map(|_| ())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_pruning_threshold_is_accepted_under_both_names() -> Result<(), LearnError> {
+        for (params, expected) in [
+            (json!({"task": "binary"}), None),
+            (json!({"task": "binary", "prune_above": 0.5}), Some(0.5)),
+            (json!({"task": "binary", "give_up_above": 0.25}), Some(0.25)),
+            (json!({"task": "binary", "prune_above": 0.5, "give_up_above": 0.25}), Some(0.5)),
+        ] {
+            let boosting = from_params(&map_of(&params)?, &Schema::default(), Level::detect())?;
+            assert_eq!(boosting.settings.give_up_above, expected, "{params}");
+        }
+        Ok(())
+    }
 }

@@ -4,7 +4,9 @@
 use crate::math::ln;
 
 /// Name of the parameter.
-pub const NAME: &str = "give_up_above";
+pub const NAME: &str = "prune_above";
+/// The parameter's older name, which job files and stored jobs may still use. [`NAME`] takes precedence over it.
+pub const OLDER_NAME: &str = "give_up_above";
 /// Rounds before which nothing is foreseen; nor is within the first fifth.
 const LEAST: usize = 20;
 
