@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
 use sheaf_proto::v1::{self, watch_job_response::Event};
 use sheaf_records::exit::Exit;
+use sheaf_records::job_result::JobResult;
 use tonic::Status;
 
 use crate::connect::{Place, connect};
@@ -34,7 +34,7 @@ pub struct Ended {
     /// Where the job file is wrong, if it is.
     pub error: Option<v1::JobError>,
     /// The result object, if there is one.
-    pub result: Option<Value>,
+    pub result: Option<Box<JobResult>>,
 }
 
 /// Watches a job to its end on one connection.

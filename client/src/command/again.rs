@@ -9,16 +9,17 @@ use sheaf_records::artifact::Artifact;
 use sheaf_records::documents::Documents;
 use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::PREPARED_ROWS;
 use sheaf_records::order::Order;
 use sheaf_records::registry::Record;
 use sheaf_records::{NUMERIC_CHANGES, NUMERIC_VERSION};
 
 use super::run::{Done, execute, finish};
 use super::scored::replace_tables;
-use super::{models, print, print_json, setup};
+use super::{models, print, print_json, print_result, setup};
 use crate::cli::{Format, PublishArgs, ReproduceArgs};
 use crate::failure::Failure;
-use crate::render::{Look, Progress, facts, job_result};
+use crate::render::{Look, Progress, facts};
 use crate::watch::Ended;
 
 /// Trains a model again, and compares what predicts.
@@ -32,11 +33,11 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<Exit, Failure> {
     job.evaluate = Evaluate { own, calibrate, threshold, ..Evaluate::default() };
     (job.publish, job.checks) = (None, Vec::new());
     // What a clock has decided cannot be decided again.
-    if record.result["tune"]["reproducible"] == false {
-        only(&mut job, &record, record.result["tune"]["best"].as_u64().unwrap_or_default())?;
+    if let Some(tune) = record.result.tune.as_ref().filter(|tune| !tune.reproducible) {
+        only(&mut job, &record, tune.best as u64)?;
     }
     let ended = run(job, &args).await?;
-    let id = ended.result.as_ref().and_then(|result| result["job"].as_str()).unwrap_or_default().to_owned();
+    let id = ended.result.as_ref().and_then(|result| result.job.get()).cloned().unwrap_or_default();
     finish(ended, |error| Fault::from(error).into())?;
     let again = registry.resolve(&id).await?;
     let store = setup::store(&local.store)?;
@@ -73,7 +74,7 @@ fn changes(record: &Record, again: &Record) -> Vec<String> {
         ));
     }
     if record.data_fingerprint != again.data_fingerprint {
-        let [before, now] = [record, again].map(|record| &record.result["rows"]["prepared"]);
+        let [before, now] = [record, again].map(|record| json!(record.result.row_count(PREPARED_ROWS)));
         out.push(format!(
             "the data: files were moved or written again, or SQL asks for now(); {before} prepared rows then, {now} now"
         ));
@@ -96,11 +97,9 @@ pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArg
     let before = job.publish.take().unwrap_or_default();
     job.publish = Some(Publish { model: name.or(before.model), alias, export: before.export });
     let ended = run(job, &args).await?;
-    match (&ended.result, args.embedded.local.output) {
-        (Some(result), Format::Json) => print_json(result)?,
-        (Some(result), Format::Table) => print(&job_result(result, &Look::stdout()))?,
-        (None, _) => Exit::Done,
-    };
+    if let Some(result) = &ended.result {
+        print_result(args.embedded.local.output, result)?;
+    }
     finish(ended, |error| Fault::from(error).into())
 }
 
@@ -117,14 +116,13 @@ fn training_of(record: &Record, reference: &str) -> Result<Job, Failure> {
 
 /// Narrows the search of a job to one of the trials that its record lists.
 fn only(job: &mut Job, record: &Record, number: u64) -> Result<(), Failure> {
-    let (Some(tune), Some(trials)) = (&mut job.tune, record.result["tune"]["trials"].as_array()) else {
+    let (Some(tune), Some(trials)) = (&mut job.tune, record.result.tune.as_ref().map(|tune| &tune.trials)) else {
         return Err(Failure::usage("the model comes from no search: it has no trials"));
     };
-    let trial = trials.iter().find(|trial| trial["trial"] == number);
+    let trial = trials.iter().find(|trial| trial.trial as u64 == number);
     let trial = trial
         .ok_or_else(|| Failure::new(Exit::NotFound, format!("there is no trial {number}; they are 1 to {}", trials.len())))?;
-    let candidate: Candidate = serde_json::from_value(json!({"learner": trial["learner"], "settings": trial["settings"]}))
-        .map_err(|e| Failure::new(Exit::Failed, format!("read trial {number}: {e}")))?;
+    let candidate = Candidate { learner: trial.learner, settings: trial.settings.clone() };
     (tune.only, tune.budget_s) = (Some(candidate), None);
     Ok(())
 }

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sheaf_proto::v1;
 use sheaf_records::exit::Exit;
+use sheaf_records::job_result::{JobResult, PhaseTiming};
 
 use super::run::write_report;
 use super::submit::estimate_json;
@@ -60,13 +62,13 @@ pub async fn show(args: ShowJobArgs) -> Result<Exit, Failure> {
     }
     let job = job_of(answer, &args.job)?;
     let result = result_of(&job)?;
-    let work = parsed(&job.work, &job.job)?;
+    let work: Option<Vec<PhaseTiming>> = parsed(&job.work, &job.job)?;
     match args.ask.output {
         Format::Json => {
             let mut value = job_json(&job);
             // What is there while it runs; once it has ended its result has the same.
-            value["work"] = work.or_else(|| result.as_ref().map(|r| r["work"].clone())).unwrap_or(Value::Null);
-            value["result"] = result.unwrap_or(Value::Null);
+            value["work"] = json!(work.or_else(|| result.as_ref()?.work.clone()));
+            value["result"] = json!(result);
             print_json(&value)
         }
         Format::Table => print(&job_card(&job, result.as_ref(), super::setup::now_ms(), &Look::stdout())),
@@ -81,7 +83,7 @@ pub async fn report(args: ReportArgs) -> Result<Exit, Failure> {
         return Err(Failure::usage(format!("job {} is {} and has no result yet", job.job, job.state)));
     };
     let file = args.to.unwrap_or_else(|| PathBuf::from(format!("report-{}.html", job.job)));
-    write_report(&file, &result)?;
+    write_report(&file, &result, &[])?;
     print(&format!("wrote {}", file.display()))
 }
 
@@ -217,12 +219,12 @@ fn job_of(answer: v1::GetJobResponse, job: &str) -> Result<v1::JobSummary, Failu
     answer.job.ok_or_else(|| Failure::new(Exit::Failed, format!("the coordinator said nothing of job {job}")))
 }
 
-fn result_of(job: &v1::JobSummary) -> Result<Option<Value>, Failure> {
+fn result_of(job: &v1::JobSummary) -> Result<Option<JobResult>, Failure> {
     parsed(&job.result, &job.job)
 }
 
 /// JSON that the coordinator sent; nothing for an empty text.
-fn parsed(text: &str, job: &str) -> Result<Option<Value>, Failure> {
+fn parsed<T: DeserializeOwned>(text: &str, job: &str) -> Result<Option<T>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }

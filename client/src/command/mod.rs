@@ -38,6 +38,7 @@ mod worker;
 use std::time::Duration;
 
 use sheaf_records::exit::Exit;
+use sheaf_records::job_result::JobResult;
 use sheaf_runtime::telemetry;
 
 use crate::cli::{Cli, ClusterCommand, Command, DataCommand, Format, JobsCommand, ModelsCommand, SchemaCommand, StoreCommand};
@@ -169,6 +170,11 @@ fn show(
         Format::Json => print_json(value),
         Format::Table => print(&text(value, &Look::stdout())),
     }
+}
+
+/// Prints a job's result, as JSON with sorted keys or as text.
+fn print_result(output: Format, result: &JobResult) -> Result<Exit, Failure> {
+    show(output, &serde_json::json!(result), |_, look| crate::render::job_result(result, look))
 }
 
 /// Prints one JSON value on standard output.

@@ -47,7 +47,8 @@ pub async fn list(args: ListArgs) -> Result<Exit, Failure> {
 /// Shows one model.
 pub async fn show(args: ShowArgs) -> Result<Exit, Failure> {
     let registry = registry(&args.store)?;
-    super::show(args.output, &described(&registry, &registry.resolve(&args.model).await?).await?, model_card)
+    let record = registry.resolve(&args.model).await?;
+    super::show(args.output, &described(&registry, &record).await?, |manifest, look| model_card(manifest, &record.result, look))
 }
 
 /// Writes its card.
@@ -56,9 +57,9 @@ pub async fn card(args: CardArgs) -> Result<Exit, Failure> {
     let record = registry.resolve(&args.model).await?;
     let (mut manifest, model) = (described(&registry, &record).await?, record.pinned());
     manifest["inputs"] = json!(Artifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline.inputs);
-    let seen = History::of(registry.shelf(), name_of(&model)).newest(super::monitor::DRAWN).await?;
-    manifest["observations"] = seen.iter().filter(|seen| seen.model == model).map(|seen| json!(seen)).collect();
-    write_whole(&args.out, crate::report::card(&model, &manifest).as_bytes())
+    let mut seen = History::of(registry.shelf(), name_of(&model)).newest(super::monitor::DRAWN).await?;
+    seen.retain(|seen| seen.model == model);
+    write_whole(&args.out, crate::report::card(&model, &manifest, &record.result, &seen).as_bytes())
         .map_err(|e| Failure::new(Exit::Failed, format!("write {}: {e}; name another file in `--out`", args.out.display())))?;
     print(&format!("wrote the card of {model} to {}", args.out.display()))
 }
@@ -126,12 +127,14 @@ fn write_whole(out: &Path, bytes: &[u8]) -> std::io::Result<()> {
 /// The manifest as people and scripts see it.
 fn manifest(record: &Record) -> Result<Value, Failure> {
     let mut value = serde_json::to_value(record).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
-    value["metrics"] = record.result["metrics"].clone();
-    value["rows"] = record.result["rows"].clone();
-    for key in ["classes", "confusion"] {
-        if let Some(found) = record.result.get(key) {
-            value[key] = found.clone();
-        }
+    let result = &record.result;
+    value["metrics"] = json!(result.metrics);
+    value["rows"] = json!(result.rows);
+    if !result.classes.is_empty() {
+        value["classes"] = json!(result.classes);
+    }
+    if let Some(confusion) = &result.confusion {
+        value["confusion"] = json!(confusion);
     }
     let trained = record.job.train.as_ref().map(|t| t.algorithm.as_str());
     value["algorithm"] = json!(trained.or(record.imported.as_ref().map(|origin| origin.library.as_str())));

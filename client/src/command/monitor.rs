@@ -5,16 +5,17 @@ use sheaf_job::{Job, Monitor, Table};
 use sheaf_records::alert::Alert;
 use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
-use sheaf_records::observation::{History, Observation};
+use sheaf_records::job_result::JobResult;
+use sheaf_records::observation::History;
 use sheaf_records::order::Order;
 use sheaf_records::registry::{Record, name_of};
 
 use super::run::{Done, execute, finish, write_report};
 use super::scored::{Given, root_of};
-use super::{models, setup, show};
+use super::{models, print_result, setup, show};
 use crate::cli::MonitorArgs;
 use crate::failure::Failure;
-use crate::render::{Progress, at_work, job_result};
+use crate::render::{Progress, at_work};
 use crate::watch::Ended;
 
 /// The table that `--labels` is, where the model names none.
@@ -32,24 +33,23 @@ pub async fn monitor(args: MonitorArgs) -> Result<Exit, Failure> {
         let mut all = history.newest(most).await?;
         all.retain(|seen| !args.model.contains('@') || seen.model == record.pinned());
         if let Some(file) = &args.report {
-            write_report(file, &json!({"name": args.model, "monitor": all.last(), "observations": all}))?;
+            let newest = JobResult { name: Some(args.model.clone()), monitor: all.last().cloned(), ..JobResult::default() };
+            write_report(file, &newest, &all)?;
         }
-        return show(local.output, &json!(all), |all, look| {
-            at_work::observations(all).whole(look, "nothing was seen of this model so far")
+        return show(local.output, &json!(all), |_, look| {
+            at_work::observations(&all).whole(look, "nothing was seen of this model so far")
         });
     }
-    let mut ended = look(&args, &record).await?;
-    if let Some(result) = &mut ended.result {
-        show(local.output, result, job_result)?;
-        let seen: Option<Observation> = serde_json::from_value(result["monitor"].clone()).map_err(Fault::internal)?;
-        if let Some((webhook, alert)) = webhook.zip(seen.as_ref().and_then(Alert::of))
+    let ended = look(&args, &record).await?;
+    if let Some(result) = &ended.result {
+        print_result(local.output, result)?;
+        if let Some((webhook, alert)) = webhook.zip(result.monitor.as_ref().and_then(Alert::of))
             && let Err(why) = webhook.insist(&alert).await
         {
             eprintln!("warning: the alert did not arrive: {why}");
         }
         if let Some(file) = &args.report {
-            result["observations"] = json!(history.newest(DRAWN).await?);
-            write_report(file, result)?;
+            write_report(file, result, &history.newest(DRAWN).await?)?;
         }
     }
     finish(ended, |error| Fault::from(error).into())

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde_json::json;
 use sheaf_coordinator::driver::chunks;
 use sheaf_dataflow::microseconds;
 use sheaf_dataflow::plan::plan;
@@ -11,6 +10,7 @@ use sheaf_dataflow::reader::Reader;
 use sheaf_dataflow::rows::CompiledRows;
 use sheaf_dataflow::score::{pipeline_features, set_input, training_spelling};
 use sheaf_dataflow::scratch::Scratch;
+use sheaf_dataflow::session::create_session;
 use sheaf_dataflow::stores::{Stores, is_remote};
 use sheaf_job::{CsvOptions, Details, LabelUse};
 use sheaf_learn::algorithm::Merge as _;
@@ -19,6 +19,7 @@ use sheaf_learn::tree::{Block, Merger};
 use sheaf_records::artifact::Artifact;
 use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{JobResult, PhaseDuration};
 use sheaf_records::order::{Order, Predict, pin_now};
 use sheaf_records::output::StagedFile;
 use sheaf_records::registry::{Record, Registry};
@@ -27,10 +28,10 @@ use sheaf_score::watcher::{self, Watcher};
 
 use super::run::{Done, execute, finish};
 use super::scored::{Given, prepared};
-use super::{piped, print, print_json, setup};
-use crate::cli::{Format, PredictArgs, Switch};
+use super::{piped, print_result, setup};
+use crate::cli::{PredictArgs, Switch};
 use crate::failure::Failure;
-use crate::render::{Look, Progress, job_result};
+use crate::render::Progress;
 use crate::watch::interrupted;
 
 /// Scores rows.
@@ -114,7 +115,7 @@ async fn pass(args: &PredictArgs, order: &Predict, spelling: CsvOptions, store: 
     // Reading and writing wait for other processes.
     let scored = tokio::task::spawn_blocking(move || piped::score(&scorer, job.as_ref(), &spelling, &stores, threads, &wait));
     let tally = scored.await.map_err(|e| Failure::new(Exit::Failed, format!("score the rows: {e}")))??;
-    kept(observe(&registry, watcher, tally, &mut json!({})).await?)
+    kept(observe(&registry, watcher, tally, &mut JobResult::default()).await?)
 }
 
 /// Keeps what was counted, and adds it to a result; gives what is broken.
@@ -122,7 +123,7 @@ async fn observe(
     registry: &Registry,
     watcher: Option<Watcher>,
     tally: Option<Tally>,
-    result: &mut serde_json::Value,
+    result: &mut JobResult,
 ) -> Result<Option<String>, Fault> {
     let seen = watcher
         .zip(tally)
@@ -135,11 +136,8 @@ fn kept(broken: Option<String>) -> Result<Exit, Failure> {
     broken.map_or(Ok(Exit::Done), |broken| Err(Failure::new(Exit::Limit, broken)))
 }
 
-fn show(args: &PredictArgs, result: &serde_json::Value) -> Result<Exit, Failure> {
-    match args.local.output {
-        Format::Json => print_json(result),
-        Format::Table => print(&job_result(result, &Look::stdout())),
-    }
+fn show(args: &PredictArgs, result: &JobResult) -> Result<Exit, Failure> {
+    print_result(args.local.output, result)
 }
 
 /// What is written beside the predictions; a model that does not have it is told from its training already.
@@ -172,7 +170,7 @@ async fn local(
     stores: &Stores,
     scratch: &Path,
     progress: &Progress,
-) -> Result<(serde_json::Value, Option<String>), Failure> {
+) -> Result<(JobResult, Option<String>), Failure> {
     let began = std::time::Instant::now();
     let artifact = Artifact::load(&registry.documents(), &order.artifact, &order.model).await?;
     let watcher = Watcher::of_order(registry, order, &artifact).await?;
@@ -185,12 +183,13 @@ async fn local(
     target.check(stores).await?;
     let scored = sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema);
     if target.is_delta_table(stores).await? {
-        let columns = scored.compile(Arc::clone(&planned.schema), &stores.session(planned.now_ns)).map_err(Fault::from)?.schema();
+        let columns =
+            scored.compile(Arc::clone(&planned.schema), &create_session(stores, planned.now_ns)).map_err(Fault::from)?.schema();
         target.check_columns(stores, columns, true).await?;
     }
     let dataset = prepared(&planned, stores, scratch).await?;
     let reader = Reader::open(Arc::new(dataset.clone()), stores.clone(), scored.inputs()).await?;
-    let mut compiled = scored.compile(reader.schema(), &stores.session(planned.now_ns)).map_err(Fault::from)?;
+    let mut compiled = scored.compile(reader.schema(), &create_session(stores, planned.now_ns)).map_err(Fault::from)?;
     let times = microseconds::deciding(&reader.schema(), &compiled.schema());
     if !times.is_empty() {
         let times = Reader::open(Arc::new(dataset.clone()), stores.clone(), Some(times)).await?;
@@ -232,17 +231,11 @@ async fn local(
     phase.finish();
     let rows: u64 = files.iter().map(|file| file.rows).sum();
     let path = output.commit(files).await?;
-    let mut result = json!({
-        "job": null,
-        "name": order.job.name,
-        "state": "succeeded",
-        "params": order.job.params,
-        "model": {"reference": order.reference, "sha256": order.model},
-        "phases": [{"name": "score", "seconds": began.elapsed().as_secs_f64()}],
-        "rows": {"scored": rows},
-        "outputs": [path],
-        "warnings": planned.warnings,
-    });
+    let mut result = JobResult {
+        phases: Some(vec![PhaseDuration { name: "score".to_owned(), seconds: began.elapsed().as_secs_f64(), rows: None }]),
+        warnings: Some(planned.warnings.clone()),
+        ..JobResult::from_prediction(order, rows, path)
+    };
     let broken = observe(registry, watcher, tallies.total().flatten(), &mut result).await?;
     Ok((result, broken))
 }

@@ -7,13 +7,15 @@ use sheaf_dataflow::stores::StoreOptions;
 use sheaf_job::JobError;
 use sheaf_proto::v1;
 use sheaf_records::exit::Exit;
+use sheaf_records::job_result::JobResult;
+use sheaf_records::observation::Observation;
 use sheaf_records::order::Order;
 
-use super::{print, print_json, setup};
-use crate::cli::{Format, RunArgs};
+use super::{print_result, setup};
+use crate::cli::RunArgs;
 use crate::embedded::{Client, Embedded, EmbeddedOptions};
 use crate::failure::Failure;
-use crate::render::{Look, Progress, job_result};
+use crate::render::Progress;
 use crate::report;
 use crate::watch::{CANCEL_GRACE, Ended, interrupted, watch};
 
@@ -38,12 +40,9 @@ pub async fn run(args: RunArgs) -> Result<Exit, Failure> {
         Done::Ended(ended) => {
             if let Some(result) = &ended.result {
                 if let Some(file) = &args.report {
-                    write_report(file, result)?;
+                    write_report(file, result, &[])?;
                 }
-                match local.output {
-                    Format::Json => print_json(result)?,
-                    Format::Table => print(&job_result(result, &Look::stdout()))?,
-                };
+                print_result(local.output, result)?;
             }
             finish(ended, |error| loaded.show_errors(&[error], Exit::Usage))
         }
@@ -51,8 +50,8 @@ pub async fn run(args: RunArgs) -> Result<Exit, Failure> {
 }
 
 /// Writes a result as a page.
-pub fn write_report(file: &Path, result: &serde_json::Value) -> Result<(), Failure> {
-    std::fs::write(file, report::page(result))
+pub fn write_report(file: &Path, result: &JobResult, observations: &[Observation]) -> Result<(), Failure> {
+    std::fs::write(file, report::page(result, observations))
         .map_err(|e| Failure::new(Exit::Failed, format!("write the report to {}: {e}", file.display())))
 }
 

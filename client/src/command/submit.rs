@@ -12,13 +12,13 @@ use sheaf_records::order::Order;
 use tonic::Status;
 
 use super::run::{domain_error, finish};
-use super::{print, print_json, setup, within};
+use super::{print, print_json, print_result, setup, within};
 use crate::cli::{Format, RetryArgs, SubmitArgs, WatchArgs};
 use crate::connect::{Place, connect, place};
 use crate::embedded::Client;
 use crate::failure::Failure;
+use crate::render::Progress;
 use crate::render::jobs::estimate_text;
-use crate::render::{Look, Progress, job_result};
 use crate::watch::{Ended, follow, interrupted, is_transient};
 
 /// Time for which a submit is tried again when the connection breaks under it.
@@ -215,10 +215,7 @@ impl Stay {
 
     fn show(&self, ended: &Ended) -> Result<(), Failure> {
         if let Some(result) = &ended.result {
-            match self.output {
-                Format::Json => print_json(result)?,
-                Format::Table => print(&job_result(result, &Look::stdout()))?,
-            };
+            print_result(self.output, result)?;
         }
         Ok(())
     }

@@ -2,44 +2,45 @@
 //!
 //! Keys read, all optional: `checks [{name, passed, severity, violations, rows, message, examples {columns, rows}}]`.
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use sheaf_dataflow::checks::CheckOutcome;
+use sheaf_job::Severity;
+use sheaf_records::job_result::JobResult;
 
 use super::report::section;
 use super::tables::{self, Align};
-use super::value::{count, list, shown, text};
+use super::value::shown;
 use super::{Look, Mark, format, wrap};
 
 /// Widest value of an example.
 const WIDEST: usize = 24;
 
 /// A line for each check.
-pub(super) fn checks(result: &Value, look: &Look) -> Option<String> {
-    section(look, "checks", list(result, "checks").iter().map(|check| line(check, look) + &examples(check, look)).collect())
+pub(super) fn checks(result: &JobResult, look: &Look) -> Option<String> {
+    section(look, "checks", result.checks.iter().flatten().map(|check| line(check, look) + &examples(check, look)).collect())
 }
 
-fn line(check: &Value, look: &Look) -> String {
-    let passed = check.get("passed").and_then(Value::as_bool).unwrap_or(false);
-    let mark = match (passed, text(check, "severity")) {
+fn line(check: &CheckOutcome, look: &Look) -> String {
+    let mark = match (check.passed, check.severity) {
         (true, _) => Mark::Good,
-        (false, Some("warn")) => Mark::Warn,
-        (false, _) => Mark::Bad,
+        (false, Severity::Warn) => Mark::Warn,
+        (false, Severity::Fail) => Mark::Bad,
     };
-    let mut words = text(check, "name").unwrap_or("check").to_owned();
-    if let Some(message) = text(check, "message").filter(|m| !m.is_empty() && !passed) {
+    let (mut words, message, violations) = (check.name.clone(), &check.message, check.violations);
+    if !message.is_empty() && !check.passed {
         words += &format!(": {message}");
-    } else if let (Some(violations), Some(rows)) = (count(check, "violations"), count(check, "rows")) {
-        let rows = format!("{} rows", format::count(rows));
+    } else {
+        let rows = format!("{} rows", format::count(check.rows));
         words += &if violations == 0 { format!("  ({rows})") } else { format!("  ({} of {rows})", format::count(violations)) };
     }
     format!("  {} {}\n", look.mark(mark), wrap(&words, look.width - 7, 4))
 }
 
 /// The rows that break a check, with as many of their columns as fit.
-fn examples(check: &Value, look: &Look) -> String {
-    let Some(examples) = check.get("examples") else { return String::new() };
-    let rows: Vec<Vec<String>> =
-        list(examples, "rows").iter().filter_map(|row| Some(row.as_array()?.iter().map(cell).collect())).collect();
-    let names: Vec<String> = list(examples, "columns").iter().map(shown).collect();
+fn examples(check: &CheckOutcome, look: &Look) -> String {
+    let Some(examples) = &check.examples else { return String::new() };
+    let rows: Vec<Vec<String>> = examples.rows.iter().map(|row| row.iter().map(|value| cell(&json!(value))).collect()).collect();
+    let names = &examples.columns;
     let letters = |text: &String| text.chars().count();
     let (mut room, mut columns) = (look.width.saturating_sub(8), Vec::new());
     for (at, name) in names.iter().enumerate() {
@@ -74,17 +75,16 @@ fn cell(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+    use crate::render::parse_result;
 
     #[test]
     fn rows_that_break_a_check_stand_below_it() {
         let examples = json!({"columns": ["age", "id", "note"], "rows": [["-3", "17", null], ["-1", "204", "a".repeat(40)]]});
-        let result = json!({"checks": [
+        let result = parse_result(json!({"checks": [
             {"name": "range(age)", "passed": false, "severity": "fail", "violations": 2, "rows": 900, "message": "`age` is not at least 0 in 2 of 900 rows", "examples": examples},
             {"name": "unique(id)", "passed": true, "severity": "fail", "violations": 0, "rows": 900, "message": "holds in 900 rows"}
-        ]});
+        ]}));
         let text = checks(&result, &Look::plain(60)).unwrap_or_default();
         assert!(text.lines().all(|line| line.chars().count() <= 60), "{text}");
         let lines: Vec<&str> = text.lines().map(str::trim).collect();

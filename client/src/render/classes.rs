@@ -4,10 +4,11 @@
 //! Keys read, all optional: `classes {segment: [{class, precision, recall, f1, support}]}`,
 //! `confusion {segment: {classes: [..], counts: [[..]]}}`.
 
-use serde_json::Value;
+use sheaf_learn::metrics::ClassMetrics;
+use sheaf_records::job_result::{JobResult, PerSplit};
 
 use super::tables::{self, Align};
-use super::value::{list, number, shown, text};
+use super::value::format_optional;
 use super::{Look, format};
 
 /// Segments from the one that tells most.
@@ -20,26 +21,25 @@ const MISTAKES: usize = 10;
 const HEADINGS: [usize; 4] = [14, 10, 6, 3];
 
 /// The segment to show, and what is known of it.
-fn best<'a>(result: &'a Value, key: &str) -> Option<(&'static str, &'a Value)> {
-    let found = result.get(key)?;
+fn best<T>(found: &PerSplit<T>) -> Option<(&'static str, &T)> {
     SEGMENTS.into_iter().find_map(|segment| Some((segment, found.get(segment)?)))
 }
 
 /// Precision, recall and F1 of every class; of many the worst.
-pub(super) fn measures(result: &Value, look: &Look) -> Option<String> {
-    let (segment, classes) = best(result, "classes")?;
-    let mut classes: Vec<&Value> = classes.as_array()?.iter().collect();
+pub(super) fn measures(result: &JobResult, look: &Look) -> Option<String> {
+    let (segment, classes) = best(&result.classes)?;
+    let mut classes: Vec<&ClassMetrics> = classes.iter().collect();
     let all = classes.len();
     if all > CLASSES {
         // Those without rows have no F1 and say nothing.
-        let f1 = |class: &Value| number(class, "f1").unwrap_or(f64::INFINITY);
+        let f1 = |class: &ClassMetrics| class.f1.unwrap_or(f64::INFINITY);
         classes.sort_by(|a, b| f1(a).total_cmp(&f1(b)));
         classes.truncate(CLASSES);
     }
-    let row = |class: &&Value| {
-        let mut cells = vec![class.get("class").map_or_else(|| "?".to_owned(), shown)];
-        cells.extend(["precision", "recall", "f1"].map(|key| number(class, key).map_or_else(|| "-".to_owned(), format::number)));
-        cells.push(number(class, "support").map_or_else(|| "-".to_owned(), amount));
+    let row = |class: &&ClassMetrics| {
+        let mut cells = vec![class.class.clone()];
+        cells.extend([class.precision, class.recall, class.f1].map(format_optional));
+        cells.push(amount(class.support));
         cells
     };
     let rows: Vec<Vec<String>> = classes.iter().map(row).collect();
@@ -62,18 +62,17 @@ pub(super) fn measures(result: &Value, look: &Look) -> Option<String> {
 }
 
 /// What is taken for what: the matrix where it fits, else the commonest mistakes.
-pub(super) fn confusion(result: &Value, look: &Look) -> Option<String> {
-    let (segment, confusion) = best(result, "confusion")?;
-    let names: Vec<&str> = list(confusion, "classes").iter().filter_map(Value::as_str).collect();
-    let line = |line: &Value| Some(line.as_array()?.iter().map(|n| n.as_f64().unwrap_or(0.0)).collect::<Vec<f64>>());
-    let counts: Vec<Vec<f64>> = list(confusion, "counts").iter().filter_map(line).collect();
+pub(super) fn confusion(result: &JobResult, look: &Look) -> Option<String> {
+    let (segment, confusion) = best(result.confusion.as_ref()?)?;
+    let names: Vec<&str> = confusion.classes.iter().map(String::as_str).collect();
+    let counts = &confusion.counts;
     if names.is_empty() || counts.len() != names.len() || counts.iter().any(|line| line.len() != names.len()) {
         return None;
     }
-    let matrix = HEADINGS.into_iter().find_map(|heading| matrix(&names, &counts, heading, look));
+    let matrix = HEADINGS.into_iter().find_map(|heading| matrix(&names, counts, heading, look));
     let (what, body) = match matrix {
         Some(matrix) => ("lines: true class, columns: predicted", matrix),
-        None => ("the commonest mistakes", mistakes(&names, &counts, look)?),
+        None => ("the commonest mistakes", mistakes(&names, counts, look)?),
     };
     Some(format!("{}\n  {what}\n{body}", look.bold(&format!("confusion of {segment} rows"))))
 }
@@ -130,32 +129,33 @@ fn cut(name: &str, width: usize, look: &Look) -> String {
 }
 
 /// Whether the model predicts one of many classes; their names.
-pub(super) fn names(result: &Value) -> Option<String> {
-    let (_, classes) = best(result, "classes")?;
-    let names: Vec<&str> = classes.as_array()?.iter().filter_map(|class| text(class, "class")).collect();
+pub(super) fn names(result: &JobResult) -> Option<String> {
+    let (_, classes) = best(&result.classes)?;
+    let names: Vec<&str> = classes.iter().map(|class| class.class.as_str()).collect();
     let shown = names.iter().take(10).copied().collect::<Vec<_>>().join(", ");
     Some(if names.len() > 10 { format!("{shown} and {} more", names.len() - 10) } else { shown })
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::render::parse_result;
 
-    fn result() -> Value {
+    fn result() -> JobResult {
         let class = |name: &str, values: [Option<f64>; 3], support: f64| json!({"class": name, "precision": values[0], "recall": values[1], "f1": values[2], "support": support});
-        json!({
+        parse_result(json!({
             "classes": {"train": [], "test": [
                 class("cat", [Some(0.9), Some(0.75), Some(0.81818)], 12.0),
                 class("hippopotamus amphibius", [None, Some(0.0), Some(0.0)], 1_234.5),
                 class("yak", [None, None, None], 0.0)
             ]},
-            "confusion": {"train": {}, "test": {
+            "confusion": {"train": {"classes": [], "counts": []}, "test": {
                 "classes": ["cat", "hippopotamus amphibius", "yak"],
                 "counts": [[9, 0, 3], [1234.5, 0, 0], [0, 0, 0]]
             }}
-        })
+        }))
     }
 
     fn check(text: Option<String>, expected: &str) {
@@ -178,7 +178,8 @@ mod tests {
         let names: Vec<String> = (0..40).map(|i| format!("class {i}")).collect();
         let classes: Vec<Value> =
             (0..40).map(|i| json!({"class": names[i], "f1": 1.0 - i as f64 / 100.0, "support": 9})).collect();
-        let wide = json!({"confusion": {"test": {"classes": names, "counts": counts}}, "classes": {"test": classes}});
+        let wide =
+            parse_result(json!({"confusion": {"test": {"classes": names, "counts": counts}}, "classes": {"test": classes}}));
         for look in [Look::plain(80), Look::terminal(40)] {
             let text = confusion(&wide, &look).unwrap_or_default();
             assert!(
@@ -195,7 +196,7 @@ mod tests {
 
     #[test]
     fn nothing_or_something_odd_is_not_shown() {
-        for odd in [json!({}), json!({"classes": {"test": 3}, "confusion": {"test": {"classes": ["a"], "counts": [[1, 2]]}}})] {
+        for odd in [json!({}), json!({"confusion": {"test": {"classes": ["a"], "counts": [[1, 2]]}}})].map(parse_result) {
             assert_eq!((measures(&odd, &Look::plain(80)), confusion(&odd, &Look::plain(80))), (None, None));
         }
     }

@@ -2,10 +2,14 @@
 //!
 //! Keys read, all optional: `tune`, `folds`, `decision`, `intervals`, `baselines`, `slices`, `fairness`, `explanation`.
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use sheaf_learn::decision::calibration::Calibration;
+use sheaf_records::job_result::{
+    BaselineComparison, JobResult, MetricDifference, PermutationImportance, SliceMetrics, TrialResult,
+};
 
 use super::tables::{self, Align};
-use super::value::{count, entries, list, number, shown, text};
+use super::value::{format_optional, shown, text};
 use super::{Look, format, wrap};
 
 /// Rows of a table in a terminal.
@@ -73,46 +77,46 @@ impl Sheet {
 }
 
 /// The metrics of folds by time, the newest date first.
-pub fn backtests(result: &Value) -> Option<Sheet> {
-    let folds = result.get("folds")?;
-    let metrics = entries(folds, "metrics");
-    let row = |(fold, from): (usize, &Value)| -> Vec<String> {
-        let rows = folds["rows"][fold].as_u64().map_or_else(String::new, format::count);
-        [shown(from), rows].into_iter().chain(metrics.iter().map(|(_, metric)| shown(&metric["values"][fold]))).collect()
+pub fn backtests(result: &JobResult) -> Option<Sheet> {
+    let folds = result.folds.as_ref()?;
+    let row = |(fold, from): (usize, &String)| -> Vec<String> {
+        let rows = folds.rows.get(fold).copied().map_or_else(String::new, format::count);
+        let values = folds.metrics.values().map(|metric| format_optional(metric.values.get(fold).copied().flatten()));
+        [from.clone(), rows].into_iter().chain(values).collect()
     };
-    let rows: Vec<Vec<String>> = list(folds, "from").iter().enumerate().rev().map(row).collect();
+    let rows: Vec<Vec<String>> = folds.from.iter().enumerate().rev().map(row).collect();
     if rows.is_empty() {
         return None;
     }
-    let heads = std::iter::once("rows").chain(metrics.iter().map(|(name, _)| *name));
+    let heads = std::iter::once("rows").chain(folds.metrics.keys().map(String::as_str));
     Some(Sheet::new("backtests: each by a model of the rows before it".to_owned(), "from", heads, rows))
 }
 
 /// The trials of a search, the best first.
-pub fn leaderboard(result: &Value) -> Option<Sheet> {
-    let tune = result.get("tune")?;
-    let (trials, metric, folds) = (list(tune, "trials"), text(tune, "metric")?, count(tune, "folds"));
-    let compete = trials.iter().any(|trial| trial["learner"] != 0);
-    let row = |trial: &Value| {
-        let setting = |(path, value): (&str, &Value)| {
+pub fn leaderboard(result: &JobResult) -> Option<Sheet> {
+    let tune = result.tune.as_ref()?;
+    let (trials, metric, folds) = (&tune.trials, tune.metric.as_str(), tune.folds);
+    let compete = trials.iter().any(|trial| trial.learner != 0);
+    let row = |trial: &TrialResult| {
+        let setting = |(path, value): (&String, &Value)| {
             format!(
                 "{}={}",
-                path.split_once('.').map_or(path, |(_, name)| name),
+                path.split_once('.').map_or(path.as_str(), |(_, name)| name),
                 value.as_str().map_or_else(|| value.to_string(), str::to_owned)
             )
         };
-        let mut tried: Vec<String> =
-            compete.then(|| format!("{}[{}]", shown(&trial["algorithm"]), trial["learner"])).into_iter().collect();
-        tried.extend(entries(trial, "settings").into_iter().map(setting));
-        tried.extend(text(trial, "error").map(|_| "(failed)".to_owned()).or(text(trial, "after").map(|far| format!("({far})"))));
-        let mut cells = vec![shown(&trial["trial"]), shown(&trial["metrics"][metric]["mean"])];
-        cells.extend(folds.map(|_| shown(&trial["metrics"][metric]["std"])));
-        cells.extend([format::seconds(number(trial, "seconds").unwrap_or_default()), tried.join(" ")]);
+        let mut tried: Vec<String> = compete.then(|| format!("{}[{}]", trial.algorithm, trial.learner)).into_iter().collect();
+        tried.extend(trial.settings.iter().map(setting));
+        tried.extend(trial.error.as_ref().map(|_| "(failed)".to_owned()).or(trial.after.as_ref().map(|far| format!("({far})"))));
+        let measured = trial.metrics.get(metric);
+        let mut cells = vec![trial.trial.to_string(), format_optional(measured.and_then(|measured| measured.mean))];
+        cells.extend(folds.map(|_| format_optional(measured.and_then(|measured| measured.std))));
+        cells.extend([format::seconds(trial.seconds), tried.join(" ")]);
         cells
     };
     let over = folds.map_or_else(|| "the validation rows".to_owned(), |folds| format!("{folds} folds"));
-    let refit = if tune["refit"] == true { ", and trains on these too" } else { "" };
-    let title = format!("{} trials ({}) over {over}: trial {} wins{refit}", trials.len(), text(tune, "search")?, tune["best"]);
+    let refit = if tune.refit { ", and trains on these too" } else { "" };
+    let title = format!("{} trials ({}) over {over}: trial {} wins{refit}", trials.len(), shown(&json!(tune.search)), tune.best);
     let mut sheet = Sheet::new(
         title,
         "trial",
@@ -124,32 +128,40 @@ pub fn leaderboard(result: &Value) -> Option<Sheet> {
 }
 
 /// Threshold and calibration, by their names.
-pub fn decision(result: &Value) -> Vec<(String, String)> {
-    let decision = &result["decision"];
-    let on = if text(decision, "on") == Some("folds") { "the folds" } else { "the validation rows" };
-    let calibration =
-        entries(decision, "calibration").into_iter().map(|(method, _)| ("calibration".to_owned(), format!("{method}, by {on}")));
-    let gives = number(decision, "recall")
-        .map(|recall| format!("; on {on} precision {}, recall {}", shown(&decision["precision"]), format::number(recall)));
+pub fn decision(result: &JobResult) -> Vec<(String, String)> {
+    let Some(decision) = &result.decision else { return Vec::new() };
+    let on = if decision.on.as_deref() == Some("folds") { "the folds" } else { "the validation rows" };
+    let methods = decision.calibration.iter().map(|calibration| match calibration {
+        Calibration::Isotonic(_) => "isotonic",
+        Calibration::Platt { .. } => "platt",
+    });
+    let calibration = methods.map(|method| ("calibration".to_owned(), format!("{method}, by {on}")));
+    let gives = decision
+        .recall
+        .map(|recall| format!("; on {on} precision {}, recall {}", format_optional(decision.precision), format::number(recall)));
     let threshold =
-        text(decision, "by").map(|by| format!("{}: {by}{}", shown(&decision["threshold"]), gives.unwrap_or_default()));
+        decision.by.as_ref().map(|by| format!("{}: {by}{}", format_optional(decision.threshold), gives.unwrap_or_default()));
     calibration.chain(threshold.map(|said| ("threshold".to_owned(), said))).collect()
 }
 
 /// Intervals, and other models beside the job's.
-pub fn certainty(result: &Value) -> Vec<Sheet> {
-    let intervals = &result["intervals"];
-    let (Some(segment), Some(level)) = (text(intervals, "segment"), number(intervals, "level")) else { return Vec::new() };
-    let row = |(name, ends): (&str, &Value)| {
-        Some(vec![name.to_owned(), shown(result["metrics"][segment].get(name)?), shown(&ends[0]), shown(&ends[1])])
+pub fn certainty(result: &JobResult) -> Vec<Sheet> {
+    let Some(intervals) = &result.intervals else { return Vec::new() };
+    let (segment, level) = (&intervals.segment, intervals.level);
+    let row = |(name, ends): (&String, &Option<[Option<f64>; 2]>)| {
+        let [low, high] = ends.unwrap_or_default().map(format_optional);
+        Some(vec![name.clone(), format_optional(*result.split_metrics(segment)?.get(name)?), low, high])
     };
-    let title = format!("{} intervals on the {segment} rows, of {} replicates", format::percent(level), intervals["replicates"]);
-    let own =
-        Sheet::new(title, "metric", ["is", "from", "to"], entries(intervals, "metrics").into_iter().filter_map(row).collect());
-    let other = |(_, other): (&str, &Value)| {
-        differences(format!("this model less {}", shown(&other["model"])), entries(other, "differences"))
+    let title = format!("{} intervals on the {segment} rows, of {} replicates", format::percent(level), intervals.replicates);
+    let own = Sheet::new(title, "metric", ["is", "from", "to"], intervals.metrics.iter().filter_map(row).collect());
+    let difference = |(name, test): (&String, &MetricDifference)| -> Vec<String> {
+        let numbers = [test.difference, test.interval[0], test.interval[1], test.p_value].map(format_optional);
+        std::iter::once(name.clone()).chain(numbers).chain([String::new()]).collect()
     };
-    std::iter::once(own).chain(entries(result, "baselines").into_iter().map(other)).collect()
+    let other = |other: &BaselineComparison| {
+        tabulate_differences(format!("this model less {}", other.model), other.differences.iter().map(difference).collect())
+    };
+    std::iter::once(own).chain(result.baselines.values().map(other)).collect()
 }
 
 /// By how much two models differ in each metric.
@@ -158,56 +170,67 @@ pub(super) fn differences(title: String, tests: Vec<(&str, &Value)>) -> Sheet {
         let numbers = [&test["difference"], &test["interval"][0], &test["interval"][1], &test["p_value"]].map(shown);
         std::iter::once(name.to_owned()).chain(numbers).chain([text(test, "verdict").unwrap_or_default().to_owned()]).collect()
     };
-    Sheet::new(title, "metric", ["difference", "from", "to", "p", ""], tests.into_iter().map(row).collect())
+    tabulate_differences(title, tests.into_iter().map(row).collect())
+}
+
+/// Returns a table whose rows hold a metric, its difference, the interval's bounds, the p-value and a verdict.
+fn tabulate_differences(title: String, rows: Vec<Vec<String>>) -> Sheet {
+    Sheet::new(title, "metric", ["difference", "from", "to", "p", ""], rows)
 }
 
 /// Every slicing, its largest slices first, and then fairness.
-pub fn groups(result: &Value) -> Vec<Sheet> {
+pub fn groups(result: &JobResult) -> Vec<Sheet> {
     let mut sheets = Vec::new();
-    for (segment, _) in entries(result, "slices") {
-        for (column, _) in entries(&result["slices"], segment) {
-            let mut slices: Vec<&Value> = list(&result["slices"][segment], column).iter().collect();
-            slices.sort_by_key(|slice| std::cmp::Reverse(count(slice, "rows")));
+    for (segment, slicings) in result.slices.iter().flatten() {
+        let fair = result.fairness.get(segment);
+        for (column, slices) in slicings {
+            let mut slices: Vec<&SliceMetrics> = slices.iter().collect();
+            slices.sort_by_key(|slice| std::cmp::Reverse(slice.rows));
             // What fairness needs is shown where it is asked for.
-            let is_shown =
-                |name: &&str| result["metrics"][segment].get(name).or(result["fairness"][segment].get(column)).is_some();
-            let names: Vec<&str> = slices
-                .iter()
-                .take(1)
-                .flat_map(|slice| entries(slice, "metrics"))
-                .map(|(name, _)| name)
-                .filter(is_shown)
-                .collect();
-            let row = |slice: &&Value| {
-                let values: Vec<&str> = list(slice, "values").iter().map(|value| value.as_str().unwrap_or("(null)")).collect();
-                let first = [values.join(", "), format::count(count(slice, "rows").unwrap_or_default())];
-                first.into_iter().chain(names.iter().map(|name| shown(&slice["metrics"][name]))).collect()
+            let is_shown = |name: &&str| {
+                result.split_metrics(segment).is_some_and(|metrics| metrics.contains_key(*name))
+                    || fair.is_some_and(|fair| fair.contains_key(column))
+            };
+            let names: Vec<&str> =
+                slices.iter().take(1).flat_map(|slice| slice.metrics.keys()).map(String::as_str).filter(is_shown).collect();
+            let row = |slice: &&SliceMetrics| {
+                let values: Vec<&str> = slice.values.iter().map(|value| value.as_deref().unwrap_or("(null)")).collect();
+                let first = [values.join(", "), format::count(slice.rows)];
+                first
+                    .into_iter()
+                    .chain(names.iter().map(|name| format_optional(slice.metrics.get(*name).copied().flatten())))
+                    .collect()
             };
             let heads = std::iter::once("rows").chain(names.iter().copied());
             sheets.push(Sheet::new(format!("{segment} rows by {column}"), column, heads, slices.iter().map(row).collect()));
         }
-        let fair = entries(&result["fairness"], segment);
-        if let Some((first, _)) = fair.first() {
-            let row = |(name, _): (&str, &Value)| {
-                std::iter::once(name.to_owned()).chain(fair.iter().map(|(_, own)| shown(&own[name]))).collect()
+        if let Some(fair) = fair
+            && let Some(first) = fair.values().next()
+        {
+            let row = |name: &String| {
+                std::iter::once(name.clone())
+                    .chain(fair.values().map(|own| format_optional(own.get(name).copied().flatten())))
+                    .collect()
             };
-            let rows = entries(&result["fairness"][segment], first).into_iter().map(row).collect();
+            let rows = first.keys().map(row).collect();
             let title = format!("fairness on the {segment} rows: disparate impact is best at 1, the others at 0");
-            sheets.push(Sheet::new(title, "measure", fair.iter().map(|(column, _)| *column), rows));
+            sheets.push(Sheet::new(title, "measure", fair.keys().map(String::as_str), rows));
         }
     }
     sheets
 }
 
-fn importance(result: &Value) -> Option<Sheet> {
-    let found = result.get("explanation")?;
-    let row = |feature: &Value| ["feature", "mean", "std"].map(|key| shown(&feature[key])).to_vec();
-    let title = format!("how much worse {}.{} is with a feature shuffled", text(found, "segment")?, text(found, "metric")?);
-    Some(Sheet::new(title, "feature", ["mean", "std"], list(found, "importance").iter().map(row).collect()))
+fn importance(result: &JobResult) -> Option<Sheet> {
+    let found = result.explanation.as_ref()?;
+    let row = |feature: &PermutationImportance| {
+        vec![feature.feature.clone(), format_optional(feature.mean), format_optional(feature.std)]
+    };
+    let title = format!("how much worse {}.{} is with a feature shuffled", found.segment.name(), found.metric);
+    Some(Sheet::new(title, "feature", ["mean", "std"], found.importance.iter().map(row).collect()))
 }
 
 /// All but the leaderboard, for a terminal.
-pub(super) fn closer(result: &Value, look: &Look) -> Option<String> {
+pub(super) fn closer(result: &JobResult, look: &Look) -> Option<String> {
     let decision = super::report::section(look, "decision", tables::facts(&decision(result), look));
     let sheets = certainty(result).into_iter().chain(groups(result)).chain(importance(result));
     decision.into_iter().chain(sheets.map(|sheet| sheet.text(look))).reduce(|above, below| format!("{above}\n{below}"))

@@ -1,7 +1,7 @@
 //! Jobs of a cluster for people: a listing, a card, log lines.
 
-use serde_json::Value;
 use sheaf_proto::v1;
+use sheaf_records::job_result::{JobResult, PhaseTiming};
 
 use super::escape::escape_message;
 use super::queries::{stage_now, stage_section};
@@ -94,7 +94,7 @@ fn progress(p: &v1::JobProgress) -> Option<String> {
 }
 
 /// All that is known of a job; what went wrong stands on top.
-pub fn job_card(job: &v1::JobSummary, result: Option<&Value>, now_ms: u64, look: &Look) -> String {
+pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, look: &Look) -> String {
     let mut out = String::new();
     if !job.error.is_empty() {
         out.push_str(&format!("{} {}\n\n", look.mark(Mark::Bad), escape_message(&job.error)));
@@ -117,7 +117,7 @@ pub fn job_card(job: &v1::JobSummary, result: Option<&Value>, now_ms: u64, look:
 
 /// Where the time of a job that has no result yet went; what cannot be read is not shown.
 fn so_far(job: &v1::JobSummary, look: &Look) -> String {
-    let work: Vec<Value> = serde_json::from_str(&job.work).unwrap_or_default();
+    let work: Vec<PhaseTiming> = serde_json::from_str(&job.work).unwrap_or_default();
     let text = timing(&work, look);
     if text.is_empty() { text } else { format!("\n{}\n{text}", look.bold("Where the time went")) }
 }

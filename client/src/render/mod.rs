@@ -30,6 +30,8 @@ pub use self::report::job_result;
 pub use self::rows::rows_table;
 pub use self::tables::{Align, facts, table};
 pub use self::timing::{conclusion, timing};
+#[cfg(test)]
+pub(crate) use self::value::parse_result;
 
 const BOLD: &str = "\u{1b}[1m";
 const RED: &str = "\u{1b}[31m";

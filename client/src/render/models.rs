@@ -1,6 +1,7 @@
 //! Models of the registry as text: the list and the card of one.
 
 use serde_json::Value;
+use sheaf_records::job_result::JobResult;
 
 use super::tables::{self, Align};
 use super::value::{count, entries, list, number, shown, text};
@@ -50,15 +51,15 @@ fn main_metric(model: &Value) -> Option<String> {
 /// `sha256`, `metrics` and `rows` by segment, `classes` and `confusion` (see [`super::classes`]), `intercept`, `coefficients {feature: value}`,
 /// `standard_errors`, `importances {feature: {gain, cover, splits}}`, `profile` (see [`super::profile`]), and how it came to be (`job_id`, `job`, `data_fingerprint`, `numeric_version`,
 /// `code_version`, `artifact`) of a manifest. Ends with a line break.
-pub fn model_card(manifest: &Value, look: &Look) -> String {
+pub fn model_card(manifest: &Value, result: &JobResult, look: &Look) -> String {
     let name = manifest.get("name").map_or_else(|| "model".to_owned(), shown);
     let version = manifest.get("version").map(|v| format!("@{}", shown(v))).unwrap_or_default();
-    let title = format!("{}\n{}", look.bold(&format!("{name}{version}")), facts(manifest, look));
-    let metrics = report::metrics(manifest, look);
-    let (measures, confusion) = (classes::measures(manifest, look), classes::confusion(manifest, look));
+    let title = format!("{}\n{}", look.bold(&format!("{name}{version}")), facts(manifest, result, look));
+    let metrics = report::tabulate_metrics(result, look);
+    let (measures, confusion) = (classes::measures(result, look), classes::confusion(result, look));
     let sections = [
         Some(title),
-        super::findings::leaderboard(&manifest["result"]).map(|sheet| sheet.text(look)),
+        super::findings::leaderboard(result).map(|sheet| sheet.text(look)),
         metrics,
         measures,
         confusion,
@@ -66,20 +67,20 @@ pub fn model_card(manifest: &Value, look: &Look) -> String {
         centres(manifest, look),
         importances(manifest, look),
         profile::profile(manifest, look),
-        lineage(manifest, look),
+        lineage(manifest, result, look),
     ];
     sections.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
-fn facts(manifest: &Value, look: &Look) -> String {
+fn facts(manifest: &Value, result: &JobResult, look: &Look) -> String {
     let mut facts = named(manifest, &["algorithm", "created"]);
     if let Some(sha256) = text(manifest, "sha256") {
         facts.push(("sha256".to_owned(), report::fitting_hash(sha256, look.width.saturating_sub(14))));
     }
     let params = manifest.get("parameters").filter(|p| p.is_object()).map(exact).filter(|p| !p.is_empty());
     facts.push(("params".to_owned(), params.unwrap_or_else(|| "all defaults".to_owned())));
-    facts.extend(classes::names(manifest).map(|names| ("classes".to_owned(), names)));
-    facts.extend(super::findings::decision(&manifest["result"]));
+    facts.extend(classes::names(result).map(|names| ("classes".to_owned(), names)));
+    facts.extend(super::findings::decision(result));
     let aliases: Vec<String> = list(manifest, "aliases").iter().map(shown).collect();
     if !aliases.is_empty() {
         facts.push(("aliases".to_owned(), aliases.join(", ")));
@@ -227,8 +228,8 @@ fn continued(earlier: &Value) -> Option<(String, String)> {
 }
 
 /// How the model came to be.
-fn lineage(manifest: &Value, look: &Look) -> Option<String> {
-    let mut facts = origin(manifest);
+fn lineage(manifest: &Value, result: &JobResult, look: &Look) -> Option<String> {
+    let mut facts = origin(manifest, result);
     for (_, value) in facts.iter_mut().filter(|(name, _)| name == "artifact" || name == "data fingerprint") {
         *value = report::fitting_hash(value, look.width.saturating_sub(24));
     }
@@ -236,7 +237,7 @@ fn lineage(manifest: &Value, look: &Look) -> Option<String> {
 }
 
 /// How a model came to be: job, data, parents.
-pub fn origin(manifest: &Value) -> Vec<(String, String)> {
+pub fn origin(manifest: &Value, result: &JobResult) -> Vec<(String, String)> {
     let mut facts = named(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
     facts.extend(manifest.get("warm_start").and_then(continued));
     facts.extend(
@@ -244,7 +245,7 @@ pub fn origin(manifest: &Value) -> Vec<(String, String)> {
             Some(("replaces".to_owned(), format!("{} as {}", text(parent, "model")?, text(parent, "alias")?)))
         }),
     );
-    facts.extend(named(&manifest["result"], &["trigger"]));
+    facts.extend(result.trigger.clone().map(|trigger| ("trigger".to_owned(), trigger)));
     if let Some(job) = manifest.get("job") {
         facts.extend(named(job, &["seed", "split"]));
         let tables = list(job, "tables").iter();

@@ -6,13 +6,14 @@
 //! [`super::timing`]), `training {iterations, converged, unit, early_stopping, loss: [..], validation_loss: [..]}`,
 //! `outputs`, `warnings [text]`, `store`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde_json::Value;
+use sheaf_records::job_result::{FoldMetric, JobResult, LimitResult, MetricValues, PREPARED_ROWS, ResultState, SCORED_ROWS};
 
 use super::escape::escape_value;
 use super::tables::{self, Align};
-use super::value::{count, entries, list, number, shown, text};
+use super::value::format_optional;
 use super::{Look, Mark, checks, classes, findings, format, plot, wrap};
 use crate::cli::DEFAULT_STORE;
 
@@ -20,8 +21,8 @@ use crate::cli::DEFAULT_STORE;
 const SEGMENTS: [&str; 3] = ["train", "validation", "test"];
 
 /// A job's result: one text with every section that the object has something for. Ends with a line break.
-pub fn job_result(result: &Value, look: &Look) -> String {
-    if result["monitor"]["source"] == "monitor" {
+pub fn job_result(result: &JobResult, look: &Look) -> String {
+    if result.monitor.as_ref().is_some_and(|seen| seen.source == "monitor") {
         let sections = [headline, metrics, findings::closer, checks::checks, warnings, super::at_work::seen, next];
         return sections.iter().filter_map(|section| section(result, look)).collect::<Vec<_>>().join("\n");
     }
@@ -53,11 +54,11 @@ pub(super) fn section(look: &Look, heading: &str, body: String) -> Option<String
     (!body.is_empty()).then(|| format!("{}\n{body}", look.bold(heading)))
 }
 
-fn headline(result: &Value, look: &Look) -> Option<String> {
-    let state = text(result, "state").unwrap_or("unknown");
-    let seconds: f64 = list(result, "phases").iter().filter_map(|p| number(p, "seconds")).sum();
+fn headline(result: &JobResult, look: &Look) -> Option<String> {
+    let state = result.state.map_or("unknown", ResultState::name);
+    let seconds = result.total_seconds();
     let rows = rows(result);
-    let mut parts = vec![look.bold(text(result, "name").unwrap_or("job")), state.to_owned()];
+    let mut parts = vec![look.bold(result.name.as_deref().unwrap_or("job")), state.to_owned()];
     if rows > 0 {
         parts.push(format!("{} rows", format::count(rows)));
     }
@@ -66,35 +67,39 @@ fn headline(result: &Value, look: &Look) -> Option<String> {
     }
     let separator = if look.plain { ", " } else { " · " };
     let mut lines = format!("{}\n", parts.join(separator));
-    if let Some(job) = text(result, "job") {
+    if let Some(job) = result.job.get() {
         lines += &format!("  job {job}\n");
     }
-    if let Some(error) = text(result, "error") {
+    if let Some(error) = &result.error {
         lines += &format!("  {} {}\n", look.mark(Mark::Bad), wrap(error, look.width - 7, 4));
     }
     Some(lines)
 }
 
 /// Rows of the job: those prepared or scored, else those of the segments.
-fn rows(result: &Value) -> u64 {
-    let counts = entries(result, "rows");
-    let of = |name: &str| counts.iter().find(|(key, _)| *key == name).and_then(|(_, v)| v.as_u64());
-    of("prepared").or_else(|| of("scored")).unwrap_or_else(|| SEGMENTS.iter().filter_map(|s| of(s)).sum())
+fn rows(result: &JobResult) -> u64 {
+    let of = |name: &str| result.row_count(name);
+    of(PREPARED_ROWS).or_else(|| of(SCORED_ROWS)).unwrap_or_else(|| SEGMENTS.iter().filter_map(|s| of(s)).sum())
 }
 
 /// Segments that have metrics or rows, the known ones first.
-fn segments<'a>(result: &'a Value, key: &str) -> Vec<(&'a str, &'a Value)> {
-    let mut found = entries(result, key);
+fn segments<T>(by_split: Option<&BTreeMap<String, T>>) -> Vec<(&str, &T)> {
+    let mut found: Vec<(&str, &T)> = by_split.into_iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
     found.sort_by_key(|(name, _)| (SEGMENTS.iter().position(|s| s == name).unwrap_or(SEGMENTS.len()), *name));
     found
 }
 
 /// A table: a line per metric, a column per segment.
-pub(super) fn metrics(result: &Value, look: &Look) -> Option<String> {
-    let segments = segments(result, "metrics");
+fn metrics(result: &JobResult, look: &Look) -> Option<String> {
+    Some(tabulate_metrics(result, look)? + &undefined(result, look))
+}
+
+/// Returns the metrics table without the reasons why some values are undefined.
+pub(super) fn tabulate_metrics(result: &JobResult, look: &Look) -> Option<String> {
+    let segments = segments(result.metrics.as_ref());
     let mut names: Vec<&str> = Vec::new();
     for (_, metrics) in &segments {
-        let new = metrics.as_object().into_iter().flatten().map(|(k, _)| k.as_str());
+        let new = metrics.keys().map(String::as_str);
         names.extend(new.filter(|n| !names.contains(n)).collect::<Vec<_>>());
     }
     if names.is_empty() {
@@ -102,41 +107,37 @@ pub(super) fn metrics(result: &Value, look: &Look) -> Option<String> {
     }
     let mut columns = vec![("metric", Align::Left)];
     columns.extend(segments.iter().map(|(name, _)| (*name, Align::Right)));
-    let line = |name: &str, cell: &dyn Fn(&str, &Value) -> String| {
+    let line = |name: &str, cell: &dyn Fn(&str, &MetricValues) -> String| {
         let cells = segments.iter().map(|(segment, metrics)| cell(segment, metrics));
         std::iter::once(name.to_owned()).chain(cells).collect::<Vec<String>>()
     };
     let mut rows: Vec<Vec<String>> =
-        names.iter().map(|name| line(name, &|_, metrics| metrics.get(name).map_or_else(|| "-".to_owned(), shown))).collect();
-    let counts = line("rows", &|segment, _| {
-        result.get("rows").and_then(|rows| count(rows, segment)).map_or_else(|| "-".to_owned(), format::count)
-    });
+        names.iter().map(|name| line(name, &|_, metrics| format_optional(metrics.get(*name).copied().flatten()))).collect();
+    let counts = line("rows", &|segment, _| result.row_count(segment).map_or_else(|| "-".to_owned(), format::count));
     if counts.iter().skip(1).any(|n| n != "-") {
         rows.push(counts);
     }
-    Some(tables::table(look, &columns, &rows) + &undefined(result, look))
+    Some(tables::table(look, &columns, &rows))
 }
 
 /// Why a metric has no value, a line each.
-fn undefined(result: &Value, look: &Look) -> String {
-    let lines = segments(result, "undefined").into_iter().flat_map(|(segment, metrics)| {
-        let reasons = metrics.as_object().into_iter().flatten();
-        reasons.map(move |(metric, why)| format!("{segment}.{metric} is not defined: {}", shown(why)))
+fn undefined(result: &JobResult, look: &Look) -> String {
+    let lines = segments(result.undefined.get()).into_iter().flat_map(|(segment, metrics)| {
+        metrics.iter().map(move |(metric, why)| format!("{segment}.{metric} is not defined: {}", why.as_str()))
     });
     lines.map(|line| format!("  {}\n", wrap(&line, look.width - 2, 4))).collect()
 }
 
 /// How far the folds are apart; their means stand among the metrics.
-fn folds(result: &Value, look: &Look) -> Option<String> {
-    let folds = result.get("folds")?;
-    let row = |(name, metric): (&str, &Value)| {
-        let values: Vec<f64> = list(metric, "values").iter().filter_map(Value::as_f64).collect();
+fn folds(result: &JobResult, look: &Look) -> Option<String> {
+    let folds = result.folds.as_ref()?;
+    let row = |(name, metric): (&String, &FoldMetric)| {
+        let values: Vec<f64> = metric.values.iter().flatten().copied().collect();
         let end =
             |least: fn(f64, f64) -> f64| values.iter().copied().reduce(least).map_or_else(|| "-".to_owned(), format::number);
-        let known = |key: &str| number(metric, key).map_or_else(|| "-".to_owned(), format::number);
-        vec![name.to_owned(), known("mean"), known("std"), end(f64::min), end(f64::max)]
+        vec![name.clone(), format_optional(metric.mean), format_optional(metric.std), end(f64::min), end(f64::max)]
     };
-    let rows: Vec<Vec<String>> = entries(folds, "metrics").into_iter().map(row).collect();
+    let rows: Vec<Vec<String>> = folds.metrics.iter().map(row).collect();
     let columns = [
         ("metric", Align::Left),
         ("mean", Align::Right),
@@ -144,61 +145,57 @@ fn folds(result: &Value, look: &Look) -> Option<String> {
         ("lowest", Align::Right),
         ("highest", Align::Right),
     ];
-    let heading = look.bold(&format!("{} folds", count(folds, "count")?));
+    let heading = look.bold(&format!("{} folds", folds.count));
     (!rows.is_empty()).then(|| format!("{heading}\n{}", tables::table(look, &columns, &rows)))
 }
 
-fn limits(result: &Value, look: &Look) -> Option<String> {
-    let line = |limit: &Value| {
-        let passed = limit.get("passed").and_then(Value::as_bool).unwrap_or(false);
-        let name = escape_value(text(limit, "name").unwrap_or("?"));
-        let bound = |key: &str, sign: &str| match text(limit, "model") {
-            Some(model) => number(limit, key).map(|n| format!("{sign} {} ({model})", format::number(n))),
-            None => number(limit, key).map(|n| format!("{sign} {n}")),
+fn limits(result: &JobResult, look: &Look) -> Option<String> {
+    let line = |limit: &LimitResult| {
+        let name = escape_value(&limit.name);
+        let bound = |bound: Option<f64>, sign: &str| match &limit.model {
+            Some(model) => bound.map(|n| format!("{sign} {} ({model})", format::number(n))),
+            None => bound.map(|n| format!("{sign} {n}")),
         };
         let (least, most) = if look.plain { (">=", "<=") } else { ("≥", "≤") };
-        let bounds: Vec<String> = [bound("min", least), bound("max", most)].into_iter().flatten().collect();
-        let value = number(limit, "value").map_or_else(|| "undefined".to_owned(), format::number);
-        let mark = look.mark(if passed { Mark::Good } else { Mark::Bad });
+        let bounds: Vec<String> = [bound(limit.min, least), bound(limit.max, most)].into_iter().flatten().collect();
+        let value = limit.value.map_or_else(|| "undefined".to_owned(), format::number);
+        let mark = look.mark(if limit.passed { Mark::Good } else { Mark::Bad });
         let wanted =
             if bounds.is_empty() { "nothing to compare with".to_owned() } else { format!("limit {}", bounds.join(" and ")) };
         format!("  {mark} {name} is {value}, {wanted}\n")
     };
-    section(look, "limits", list(result, "limits").iter().map(line).collect())
+    section(look, "limits", result.limits.iter().flatten().map(line).collect())
 }
 
-fn training(result: &Value, look: &Look) -> Option<String> {
-    let training = result.get("training")?;
-    let losses: Vec<f64> = list(training, "loss").iter().map(|l| l.as_f64().unwrap_or(f64::NAN)).collect();
+fn training(result: &JobResult, look: &Look) -> Option<String> {
+    let training = result.training.get()?;
+    let losses: Vec<f64> = training.loss.iter().map(|l| l.unwrap_or(f64::NAN)).collect();
     let mut facts = Vec::new();
     // Learners that count trees or epochs stop at a limit; they have no convergence criterion.
-    let unit = text(training, "unit");
-    if let Some(iterations) = count(training, "iterations") {
-        let unit = unit.unwrap_or("iterations");
-        facts.push(format!("{} {}", format::count(iterations), if iterations == 1 { unit.trim_end_matches('s') } else { unit }));
-    }
-    if training["early_stopping"] == true {
+    let (iterations, unit) = (u64::from(training.iterations), training.unit.as_deref().unwrap_or("iterations"));
+    facts.push(format!("{} {}", format::count(iterations), if iterations == 1 { unit.trim_end_matches('s') } else { unit }));
+    if training.early_stopping == Some(true) {
         facts.push("chosen by early stopping".to_owned());
     }
-    if let (Some(converged), None) = (training["converged"].as_bool(), unit) {
-        facts.push(if converged { "converged" } else { "did not converge" }.to_owned());
+    if training.unit.is_none() {
+        facts.push(if training.converged { "converged" } else { "did not converge" }.to_owned());
     }
     if let (Some(first), Some(last)) = (losses.first(), losses.last()) {
         let arrow = if look.plain { "to" } else { "→" };
         facts.push(format!("loss {} {arrow} {}", format::number(*first), format::number(*last)));
     }
-    let validation = list(training, "validation_loss").iter().filter_map(Value::as_f64).min_by(f64::total_cmp);
+    let validation = training.validation_loss.iter().flatten().copied().min_by(f64::total_cmp);
     facts.extend(validation.map(|best| format!("best validation loss {}", format::number(best))));
-    let mut body = if facts.is_empty() { String::new() } else { format!("  {}\n", facts.join(", ")) };
+    let mut body = format!("  {}\n", facts.join(", "));
     if losses.len() > 1 {
         body += &format!("  {}\n", plot::curve(&losses, (look.width - 4).min(60), look));
     }
     section(look, "training", body)
 }
 
-fn time(result: &Value, look: &Look) -> Option<String> {
+fn time(result: &JobResult, look: &Look) -> Option<String> {
     let phases: Vec<(&str, f64, Option<u64>)> =
-        list(result, "phases").iter().filter_map(|p| Some((text(p, "name")?, number(p, "seconds")?, count(p, "rows")))).collect();
+        result.phases.iter().flatten().map(|p| (p.name.as_str(), p.seconds, p.rows)).collect();
     let total: f64 = phases.iter().map(|p| p.1).sum();
     let name_width = phases.iter().map(|p| p.0.chars().count()).max().unwrap_or(0);
     let rate = |seconds: f64, rows: Option<u64>| rows.map(|rows| format::rate(rows, seconds, "rows")).unwrap_or_default();
@@ -212,48 +209,41 @@ fn time(result: &Value, look: &Look) -> Option<String> {
         format!("{}\n", text.trim_end())
     };
     let mut body: String = phases.iter().map(line).collect();
-    let work = super::timing::timing(list(result, "work"), look);
+    let work = super::timing::timing(result.work.as_deref().unwrap_or_default(), look);
     if !work.is_empty() {
         body += &format!("\n{work}");
     }
     section(look, "where the time went", body)
 }
 
-fn outputs(result: &Value, look: &Look) -> Option<String> {
-    let facts: Vec<(String, String)> = match result.get("outputs") {
-        Some(Value::Object(map)) => map.iter().map(|(k, v)| (k.clone(), shown(v))).collect(),
-        Some(Value::Array(items)) => items.iter().map(|v| ("wrote".to_owned(), shown(v))).collect(),
-        _ => Vec::new(),
-    };
+fn outputs(result: &JobResult, look: &Look) -> Option<String> {
+    let facts: Vec<(String, String)> = result.outputs.iter().flatten().map(|path| ("wrote".to_owned(), path.clone())).collect();
     section(look, "outputs", tables::facts(&facts, look))
 }
 
-fn warnings(result: &Value, look: &Look) -> Option<String> {
-    let line = |warning: &Value| format!("  {} {}\n", look.mark(Mark::Warn), wrap(&shown(warning), look.width - 7, 4));
-    section(look, "warnings", list(result, "warnings").iter().map(line).collect())
+fn warnings(result: &JobResult, look: &Look) -> Option<String> {
+    let line = |warning: &String| format!("  {} {}\n", look.mark(Mark::Warn), wrap(warning, look.width - 7, 4));
+    section(look, "warnings", result.warnings.iter().flatten().map(line).collect())
 }
 
 /// `name@version` of the published model.
-fn reference(result: &Value) -> Option<String> {
-    let model = result.get("model")?;
-    Some(format!("{}@{}", text(model, "name")?, model.get("version").filter(|v| !v.is_null()).map(shown)?))
+fn reference(result: &JobResult) -> Option<String> {
+    result.model.get()?.published_reference()
 }
 
-fn model(result: &Value, look: &Look) -> Option<String> {
-    let model = result.get("model").filter(|model| model.is_object())?;
+fn model(result: &JobResult, look: &Look) -> Option<String> {
+    let model = result.model.get()?;
     let mut facts = Vec::new();
-    match (reference(result), text(model, "reference")) {
+    match (reference(result), model.reference.as_deref()) {
         (Some(published), _) => facts.push(("published".to_owned(), published)),
         (None, Some(used)) => facts.push(("used".to_owned(), used.to_owned())),
         (None, None) => {
-            let job = text(result, "job").unwrap_or("?");
+            let job = result.job.get().map_or("?", String::as_str);
             facts.push(("kept".to_owned(), format!("under its job {job}, not in the registry")));
         }
     }
-    facts.extend(text(&result["promotion"], "text").map(|said| ("alias".to_owned(), said.to_owned())));
-    if let Some(sha256) = text(model, "sha256") {
-        facts.push(("sha256".to_owned(), fitting_hash(sha256, look.width.saturating_sub(13))));
-    }
+    facts.extend(result.promotion.as_ref().map(|promotion| ("alias".to_owned(), promotion.text.clone())));
+    facts.push(("sha256".to_owned(), fitting_hash(&model.sha256, look.width.saturating_sub(13))));
     section(look, "model", tables::facts(&facts, look))
 }
 
@@ -262,23 +252,23 @@ pub(super) fn fitting_hash(hash: &str, width: usize) -> String {
     if hash.len() <= width { hash.to_owned() } else { format!("{}...", hash.chars().take(32).collect::<String>()) }
 }
 
-fn next(result: &Value, look: &Look) -> Option<String> {
-    let failed = text(result, "state") == Some("failed");
-    let broken = list(result, "limits").iter().any(|l| l.get("passed").and_then(Value::as_bool) == Some(false));
-    let lines: Vec<String> = match reference(result) {
-        _ if result.get("monitor").is_some() => {
-            vec![format!("sheaf monitor {} --history{}", shown(&result["monitor"]["model"]), elsewhere(result))]
+fn next(result: &JobResult, look: &Look) -> Option<String> {
+    let failed = result.state == Some(ResultState::Failed);
+    let broken = result.limits.iter().flatten().any(|limit| !limit.passed);
+    let lines: Vec<String> = match (&result.monitor, reference(result)) {
+        (Some(seen), _) => {
+            vec![format!("sheaf monitor {} --history{}", seen.model, elsewhere(result))]
         }
-        Some(model) => {
+        (None, Some(model)) => {
             let store = elsewhere(result);
             vec![
                 format!("sheaf models show {model}{store}"),
                 format!("sheaf predict {model} --table NAME=PATH --to FOLDER{store}"),
             ]
         }
-        None if broken => vec!["nothing was published, a limit is broken: change the job file and run it again".to_owned()],
-        None if failed => vec!["nothing was published: correct what the message names and run it again".to_owned()],
-        None => Vec::new(),
+        _ if broken => vec!["nothing was published, a limit is broken: change the job file and run it again".to_owned()],
+        _ if failed => vec!["nothing was published: correct what the message names and run it again".to_owned()],
+        _ => Vec::new(),
     };
     // A command with a store's name is longer than a line, and has to be whole to be copied.
     let whole = |l: &String| l.contains(" --store ");
@@ -287,9 +277,9 @@ fn next(result: &Value, look: &Look) -> Option<String> {
 }
 
 /// The option that names the store of a job's model; nothing for the one that commands take by themselves.
-fn elsewhere(result: &Value) -> String {
+fn elsewhere(result: &JobResult) -> String {
     let own = std::path::absolute(DEFAULT_STORE).unwrap_or_default();
-    match text(result, "store") {
+    match result.store.as_deref() {
         Some(store) if Path::new(store) != own => format!(" --store {}", quoted(store)),
         _ => String::new(),
     }

@@ -39,3 +39,14 @@ pub fn shown(value: &Value) -> String {
         other => other.to_string(),
     }
 }
+
+/// Formats a number of a typed result, or a dash if it has no value.
+pub fn format_optional(number: Option<f64>) -> String {
+    number.map_or_else(|| "-".to_owned(), format::number)
+}
+
+/// Parses a job result that a test wrote with `json!`.
+#[cfg(test)]
+pub fn parse_result(value: Value) -> sheaf_records::job_result::JobResult {
+    serde_json::from_value(value).expect("the test's job result is well-formed")
+}

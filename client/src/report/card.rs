@@ -1,15 +1,17 @@
 //! The card of a model: what it is and reads, how good it is and for whom, where it comes from, and how it does at work.
 
 use serde_json::Value;
+use sheaf_records::job_result::JobResult;
+use sheaf_records::observation::Observation;
 
 use super::charts::{number, plain};
-use super::{at_work, checks, document, features, findings, list, measures, quality, section, table, text, warnings};
+use super::{at_work, checks, document, features, findings, measures, quality, section, table, warnings};
 use crate::render::at_work::changes;
 use crate::render::{format, models};
 
 /// The page, of a manifest as `sheaf models show` has it, with `inputs` and `observations`.
-pub fn card(model: &str, manifest: &Value) -> String {
-    let (result, job) = (&manifest["result"], &manifest["job"]);
+pub fn card(model: &str, manifest: &Value, result: &JobResult, observations: &[Observation]) -> String {
+    let job = &manifest["job"];
     let aliases = list(manifest, "aliases").iter().filter_map(Value::as_str);
     let words: Vec<&str> = aliases.chain(text(manifest, "algorithm")).chain(text(manifest, "created")).collect();
     let what = [
@@ -34,14 +36,19 @@ pub fn card(model: &str, manifest: &Value) -> String {
         section("What counts most", features(result)),
         section("Checks of the data", checks(result)),
         section("What deserves a look", warnings(result)),
-        section(
-            "At work",
-            list(manifest, "observations").last().and_then(|newest| at_work::seen(newest, &manifest["observations"])),
-        ),
+        section("At work", observations.last().and_then(|newest| at_work::seen(newest, observations))),
         section("Who put it to work", findings::sheets([changes(&manifest["history"])])),
-        section("Lineage", facts(models::origin(manifest))),
+        section("Lineage", facts(models::origin(manifest, result))),
     ];
     document(model, sections)
+}
+
+fn text<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
+    value.get(key)?.as_str()
+}
+
+fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
+    value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 fn facts(facts: impl IntoIterator<Item = (String, String)>) -> Option<String> {

@@ -1,9 +1,10 @@
 //! The parts of a report that not every job has: its search, its decision, intervals, slices and what features mean.
 
 use serde_json::Value;
+use sheaf_records::job_result::{JobResult, PermutationImportance};
 
 use super::charts::{Axes, Line, bars, lines, plain};
-use super::{charts_of, figure, list, numbers, table, text};
+use super::{charts_of, figure, table};
 use crate::render::Align;
 use crate::render::findings::{self, Sheet};
 
@@ -20,56 +21,48 @@ pub fn sheets(sheets: impl IntoIterator<Item = Sheet>) -> Option<String> {
     sheets.into_iter().filter_map(one).reduce(|above, below| above + &below)
 }
 
-pub fn search(result: &Value) -> Option<String> {
+pub fn search(result: &JobResult) -> Option<String> {
     sheets(findings::leaderboard(result))
 }
 
-pub fn backtests(result: &Value) -> Option<String> {
+pub fn backtests(result: &JobResult) -> Option<String> {
     sheets(findings::backtests(result))
 }
 
-pub fn certainty(result: &Value) -> Option<String> {
+pub fn certainty(result: &JobResult) -> Option<String> {
     sheets(findings::certainty(result))
 }
 
-pub fn groups(result: &Value) -> Option<String> {
+pub fn groups(result: &JobResult) -> Option<String> {
     sheets(findings::groups(result))
 }
 
-pub fn decision(result: &Value) -> Option<String> {
+pub fn decision(result: &JobResult) -> Option<String> {
     let rows: Vec<Vec<String>> = findings::decision(result).into_iter().map(|(name, said)| vec![name, plain(said)]).collect();
     table(&[("", false), ("", false)], &rows)
 }
 
-pub fn explanation(result: &Value) -> Option<String> {
-    let found = result.get("explanation")?;
-    let loss = |feature: &Value| Some((text(feature, "feature")?.to_owned(), feature["mean"].as_f64()?));
-    let losses: Vec<(String, f64)> = list(found, "importance").iter().filter_map(loss).take(MOST_BARS).collect();
-    let mut figures =
-        vec![figure(&format!("How much worse {} is with a feature shuffled", plain(text(found, "metric")?)), bars(&losses))];
-    for curve in list(found, "dependence") {
-        for (class, means) in list(curve, "means").iter().filter_map(Value::as_array).enumerate().take(MOST_CLASSES) {
-            let of = found["classes"][class].as_str().map(|class| format!(" of {class}")).unwrap_or_default();
-            figures.push(figure(
-                &plain(format!("Mean prediction{of} by {}", text(curve, "feature")?)),
-                dependence(list(curve, "values"), means),
-            ));
+pub fn explanation(result: &JobResult) -> Option<String> {
+    let found = result.explanation.as_ref()?;
+    let loss = |feature: &PermutationImportance| Some((feature.feature.clone(), feature.mean?));
+    let losses: Vec<(String, f64)> = found.importance.iter().filter_map(loss).take(MOST_BARS).collect();
+    let mut figures = vec![figure(&format!("How much worse {} is with a feature shuffled", plain(&found.metric)), bars(&losses))];
+    for curve in &found.dependence {
+        for (class, means) in curve.means.iter().enumerate().take(MOST_CLASSES) {
+            let of = found.classes.iter().flatten().nth(class).map(|class| format!(" of {class}")).unwrap_or_default();
+            figures.push(figure(&plain(format!("Mean prediction{of} by {}", curve.feature)), dependence(&curve.values, means)));
         }
     }
     charts_of(figures)
 }
 
-fn dependence(values: &[Value], means: &[Value]) -> Option<String> {
-    if numbers(values).is_empty() {
+fn dependence(values: &[Value], means: &[Option<f64>]) -> Option<String> {
+    if !values.iter().any(Value::is_number) {
         return bars(
-            &values
-                .iter()
-                .zip(means)
-                .filter_map(|(name, mean)| Some((name.as_str()?.to_owned(), mean.as_f64()?)))
-                .collect::<Vec<_>>(),
+            &values.iter().zip(means).filter_map(|(name, mean)| Some((name.as_str()?.to_owned(), (*mean)?))).collect::<Vec<_>>(),
         );
     }
-    let points = values.iter().zip(means).filter_map(|(x, y)| x.as_f64().zip(y.as_f64())).collect();
+    let points = values.iter().zip(means).filter_map(|(x, y)| x.as_f64().zip(*y)).collect();
     lines(
         &Axes { x: "value that all rows are given", y: "mean prediction", unit: false },
         &[Line { name: "", points, faint: false }],

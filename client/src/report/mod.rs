@@ -8,7 +8,11 @@ mod findings;
 mod quality;
 mod recipe;
 
-use serde_json::Value;
+use sheaf_dataflow::checks::CheckOutcome;
+use sheaf_records::job_result::{
+    JobResult, LimitResult, MetricValues, ModelIdentity, PREPARED_ROWS, PhaseDuration, RankingCriterion, ResultState,
+};
+use sheaf_records::observation::Observation;
 
 use crate::render::format;
 pub use card::card;
@@ -18,11 +22,11 @@ use charts::{Axes, Line, bars, lines, number, plain};
 const MOST_ROWS: usize = 40;
 
 /// The page. Keys read are those of the result object (`-o json`), all optional.
-pub fn page(result: &Value) -> String {
-    let name = text(result, "name").unwrap_or("job");
+pub fn page(result: &JobResult, observations: &[Observation]) -> String {
+    let name = result.name.as_deref().unwrap_or("job");
     let sections = [
         head(result),
-        section("At work", at_work::seen(&result["monitor"], &result["observations"])),
+        section("At work", result.monitor.as_ref().and_then(|newest| at_work::seen(newest, observations))),
         measures(result),
         section("At past dates", findings::backtests(result)),
         section("Data and split", recipe::data(result)),
@@ -58,22 +62,6 @@ fn section(title: &str, body: Option<String>) -> Option<String> {
     body.map(|body| format!("<section><h2>{title}</h2>\n{body}</section>\n"))
 }
 
-fn text<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
-    value.get(key)?.as_str()
-}
-
-fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
-    value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
-fn numbers(values: &[Value]) -> Vec<f64> {
-    values.iter().filter_map(Value::as_f64).collect()
-}
-
-fn entries<'a>(value: &'a Value, key: &str) -> Vec<(&'a str, &'a Value)> {
-    value.get(key).and_then(Value::as_object).into_iter().flatten().map(|(name, value)| (name.as_str(), value)).collect()
-}
-
 /// A chart with its title.
 fn figure(title: &str, svg: Option<String>) -> Option<String> {
     svg.map(|svg| format!("<figure><figcaption>{title}</figcaption>{svg}</figure>\n"))
@@ -105,49 +93,47 @@ fn table(heads: &[(&str, bool)], rows: &[Vec<String>]) -> Option<String> {
     Some(format!("<div class=\"table\"><table><thead><tr>{head}</tr></thead><tbody>\n{body}</tbody></table></div>{more}\n"))
 }
 
-fn head(result: &Value) -> Option<String> {
-    let name = plain(text(result, "name").unwrap_or("job"));
-    let Some(state) = text(result, "state") else { return Some(format!("<header><h1>{name}</h1></header>\n")) };
-    let class = if state == "succeeded" { "good" } else { "bad" };
-    let rows = result["rows"]["prepared"].as_u64().map_or(String::new(), |rows| format!(" · {} rows", format::count(rows)));
-    let seconds: f64 = list(result, "phases").iter().filter_map(|phase| phase["seconds"].as_f64()).sum();
-    let error = text(result, "error").map_or(String::new(), |error| format!("<p class=\"bad\">{}</p>", plain(error)));
+fn head(result: &JobResult) -> Option<String> {
+    let name = plain(result.name.as_deref().unwrap_or("job"));
+    let Some(state) = result.state else { return Some(format!("<header><h1>{name}</h1></header>\n")) };
+    let class = if state == ResultState::Succeeded { "good" } else { "bad" };
+    let rows = result.row_count(PREPARED_ROWS).map_or(String::new(), |rows| format!(" · {} rows", format::count(rows)));
+    let seconds = result.total_seconds();
+    let error = result.error.as_ref().map_or(String::new(), |error| format!("<p class=\"bad\">{}</p>", plain(error)));
     Some(format!(
         "<header><h1>{name}</h1><p><span class=\"{class}\">{}</span><span class=\"quiet\">{rows} · {}</span></p>{error}</header>\n",
-        plain(state),
+        state.name(),
         format::seconds(seconds)
     ))
 }
 
 /// The measures of the last segment as large numbers, all of them in a table, and the limits.
-fn measures(result: &Value) -> Option<String> {
-    let metrics = entries(result, "metrics");
+fn measures(result: &JobResult) -> Option<String> {
     let order = ["train", "validation", "folds", "test"];
-    let mut segments: Vec<(&str, &Value)> = metrics;
+    let mut segments: Vec<(&str, &MetricValues)> =
+        result.metrics.iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
     segments.sort_by_key(|(name, _)| order.iter().position(|known| known == name).unwrap_or(order.len()));
     let (last, best) = segments.last()?;
-    let shown = |value: &Value| value.as_f64().map_or_else(|| "–".to_owned(), number);
-    let large: String = best
-        .as_object()?
-        .iter()
-        .take(6)
-        .map(|(name, value)| format!("<div><b>{}</b>{}</div>", shown(value), plain(name)))
-        .collect();
-    let names: Vec<&String> = best.as_object()?.keys().collect();
+    let shown = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), number);
+    let large: String =
+        best.iter().take(6).map(|(name, value)| format!("<div><b>{}</b>{}</div>", shown(*value), plain(name))).collect();
+    let names: Vec<&String> = best.keys().collect();
     let heads: Vec<(&str, bool)> =
         std::iter::once(("measure", false)).chain(segments.iter().map(|(name, _)| (*name, true))).collect();
     let row = |name: &&String| {
-        std::iter::once(plain(name)).chain(segments.iter().map(|(_, values)| shown(&values[name.as_str()]))).collect()
+        std::iter::once(plain(name))
+            .chain(segments.iter().map(|(_, values)| shown(values.get(*name).copied().flatten())))
+            .collect()
     };
     let mut rows: Vec<Vec<String>> = names.iter().map(row).collect();
-    let count = |segment: &str| result["rows"][segment].as_u64().map_or_else(|| "–".to_owned(), format::count);
+    let count = |segment: &str| result.row_count(segment).map_or_else(|| "–".to_owned(), format::count);
     rows.push(std::iter::once("rows".to_owned()).chain(segments.iter().map(|(name, _)| count(name))).collect());
-    let limit = |limit: &Value| {
-        let side = |key: &str, word: &str| limit[key].as_f64().map(|x| format!("{word} {}", number(x)));
-        let wanted: Vec<String> = [side("min", "at least"), side("max", "at most")].into_iter().flatten().collect();
-        vec![plain(text(limit, "name").unwrap_or_default()), shown(&limit["value"]), wanted.join(", "), passed(&limit["passed"])]
+    let limit = |limit: &LimitResult| {
+        let side = |bound: Option<f64>, word: &str| bound.map(|x| format!("{word} {}", number(x)));
+        let wanted: Vec<String> = [side(limit.min, "at least"), side(limit.max, "at most")].into_iter().flatten().collect();
+        vec![plain(&limit.name), shown(limit.value), wanted.join(", "), passed(limit.passed)]
     };
-    let limits: Vec<Vec<String>> = list(result, "limits").iter().map(limit).collect();
+    let limits: Vec<Vec<String>> = result.limits.iter().flatten().map(limit).collect();
     let limits = table(&[("limit", false), ("is", true), ("must be", false), ("", false)], &limits).unwrap_or_default();
     Some(format!(
         "<p class=\"quiet\">on the {} rows</p><div class=\"numbers\">{large}</div>\n{}{limits}",
@@ -156,80 +142,72 @@ fn measures(result: &Value) -> Option<String> {
     ))
 }
 
-fn passed(value: &Value) -> String {
-    if value.as_bool() == Some(true) { "<span class=\"good\">passed</span>" } else { "<span class=\"bad\">broken</span>" }
-        .to_owned()
+fn passed(is_passed: bool) -> String {
+    if is_passed { "<span class=\"good\">passed</span>" } else { "<span class=\"bad\">broken</span>" }.to_owned()
 }
 
-fn checks(result: &Value) -> Option<String> {
-    let row = |check: &Value| {
-        let rows = |key: &str| check[key].as_u64().map_or_else(String::new, format::count);
-        vec![
-            plain(text(check, "name").unwrap_or_default()),
-            passed(&check["passed"]),
-            rows("violations"),
-            plain(text(check, "message").unwrap_or_default()),
-        ]
+fn checks(result: &JobResult) -> Option<String> {
+    let row = |check: &CheckOutcome| {
+        vec![plain(&check.name), passed(check.passed), format::count(check.violations), plain(&check.message)]
     };
-    let rows: Vec<Vec<String>> = list(result, "checks").iter().map(row).collect();
+    let rows: Vec<Vec<String>> = result.checks.iter().flatten().map(row).collect();
     table(&[("check", false), ("", false), ("rows against it", true), ("what it says", false)], &rows)
 }
 
-fn features(result: &Value) -> Option<String> {
-    let found = result.get("features")?;
-    let pair = |pair: &Value| Some((pair.get(0)?.as_str()?.to_owned(), pair.get(1)?.as_f64()?));
-    let largest: Vec<(String, f64)> = list(found, "largest").iter().filter_map(pair).collect();
-    let title = match text(found, "by") {
-        Some("gain") => "How much each feature's splits gained",
-        _ => "Largest coefficients, each in the unit of its feature",
+fn features(result: &JobResult) -> Option<String> {
+    let found = result.features.as_ref()?;
+    let largest: Vec<(String, f64)> = found.largest.iter().filter_map(|(name, value)| Some((name.clone(), (*value)?))).collect();
+    let title = match found.by {
+        RankingCriterion::Gain => "How much each feature's splits gained",
+        RankingCriterion::Coefficient => "Largest coefficients, each in the unit of its feature",
     };
     charts_of([figure(title, bars(&largest))])
 }
 
-fn training(result: &Value) -> Option<String> {
-    let training = result.get("training")?;
-    let curve = |key: &str, name: &'static str| Line {
+fn training(result: &JobResult) -> Option<String> {
+    let training = result.training.get()?;
+    let curve = |losses: &[Option<f64>], name: &'static str| Line {
         name,
-        points: numbers(list(training, key)).into_iter().enumerate().map(|(step, loss)| (step as f64 + 1.0, loss)).collect(),
+        points: losses.iter().flatten().copied().enumerate().map(|(step, loss)| (step as f64 + 1.0, loss)).collect(),
         faint: false,
     };
     let axes = Axes { x: "step", y: "loss", unit: false };
-    let drawn = lines(&axes, &[curve("loss", "training rows"), curve("validation_loss", "validation rows")]);
-    let said = |key: &str, name: &str| {
-        training.get(key).filter(|value| !value.is_null() && !value.is_array()).map(|value| vec![name.to_owned(), plain(value)])
-    };
-    let rows = match training["unit"].as_str() {
-        Some(unit) => [said("iterations", unit), said("early_stopping", "early stopping")],
-        None => [said("iterations", "steps"), said("converged", "converged")],
+    let drawn = lines(&axes, &[curve(&training.loss, "training rows"), curve(&training.validation_loss, "validation rows")]);
+    let said = |value: String, name: &str| vec![name.to_owned(), value];
+    let iterations = training.iterations.to_string();
+    let rows = match &training.unit {
+        Some(unit) => {
+            [Some(said(iterations, unit)), training.early_stopping.map(|stops| said(stops.to_string(), "early stopping"))]
+        }
+        None => [Some(said(iterations, "steps")), Some(said(training.converged.to_string(), "converged"))],
     };
     let rows: Vec<Vec<String>> = rows.into_iter().flatten().collect();
     let facts = table(&[("", false), ("", false)], &rows).unwrap_or_default();
     charts_of([figure("Loss by step", drawn)]).map(|charts| charts + &facts)
 }
 
-fn time(result: &Value) -> Option<String> {
-    let phase = |phase: &Value| Some((text(phase, "name")?.to_owned(), (phase["seconds"].as_f64()? * 1e3).ceil() / 1e3));
-    let phases: Vec<(String, f64)> = list(result, "phases").iter().filter_map(phase).collect();
+fn time(result: &JobResult) -> Option<String> {
+    let phase = |phase: &PhaseDuration| (phase.name.clone(), (phase.seconds * 1e3).ceil() / 1e3);
+    let phases: Vec<(String, f64)> = result.phases.iter().flatten().map(phase).collect();
     charts_of([figure("Seconds by phase", bars(&phases))])
 }
 
-fn warnings(result: &Value) -> Option<String> {
-    let items: String =
-        list(result, "warnings").iter().filter_map(Value::as_str).map(|text| format!("<li>{}</li>", plain(text))).collect();
+fn warnings(result: &JobResult) -> Option<String> {
+    let items: String = result.warnings.iter().flatten().map(|text| format!("<li>{}</li>", plain(text))).collect();
     (!items.is_empty()).then(|| format!("<ul>{items}</ul>\n"))
 }
 
-fn origin(result: &Value) -> Option<String> {
-    let model = &result["model"];
-    let published = text(model, "name").map(|name| format!("{name}@{}", model["version"]));
+fn origin(result: &JobResult) -> Option<String> {
+    let model = result.model.get();
+    let published = model.and_then(ModelIdentity::published_reference);
     let facts = [
-        ("job", text(result, "job").map(str::to_owned)),
+        ("job", result.job.get().cloned()),
         ("model", published),
-        ("promotion", text(&result["promotion"], "text").map(str::to_owned)),
-        ("trigger", text(result, "trigger").map(str::to_owned)),
-        ("hash of the model", text(model, "sha256").map(str::to_owned)),
-        ("hash of the data", text(result, "data").map(str::to_owned)),
-        ("parameters", recipe::parameters(&result["params"])),
+        ("promotion", result.promotion.as_ref().map(|promotion| promotion.text.clone())),
+        ("trigger", result.trigger.clone()),
+        ("hash of the model", model.map(|model| model.sha256.clone())),
+        ("hash of the data", result.data.clone()),
+        ("parameters", result.params.as_ref().and_then(recipe::parameters)),
     ];
     let row = |(name, value): (&str, Option<String>)| {
         value.map(|value| vec![name.to_owned(), format!("<code>{}</code>", plain(value))])
@@ -243,6 +221,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::render::parse_result;
 
     #[test]
     fn a_page_has_a_chart_for_all_that_a_result_says() {
@@ -251,28 +230,31 @@ mod tests {
             "name": "fraud <&>", "state": "succeeded", "rows": {"prepared": 1000, "test": 100}, "job": "01J",
             "metrics": {"test": {"auc": 0.91, "f1": null}, "train": {"auc": 0.95, "f1": 0.5}},
             "limits": [{"name": "test.auc", "value": 0.91, "min": 0.8, "max": null, "passed": true}],
-            "checks": [{"name": "not_null", "passed": false, "violations": 3, "message": "3 rows"}],
+            "checks": [{"name": "not_null", "severity": "fail", "passed": false, "violations": 3, "rows": 1000, "message": "3 rows"}],
             "curves": {"test": {"scores": scores}}, "features": {"by": "gain", "largest": [["amount", 9.0], ["hour", 3.0]]},
             "training": {"loss": [0.7, 0.5, 0.4], "validation_loss": [0.71, 0.6, 0.55], "iterations": 3},
             "phases": [{"name": "prepare", "seconds": 1.5}, {"name": "train", "seconds": 4.0}], "warnings": ["look <here>"],
             "model": {"name": "fraud", "version": 3, "sha256": "ab"},
         });
-        let page = page(&result);
+        let page = page(&parse_result(result), &[]);
         assert_eq!(page.matches("<svg").count(), 6, "ROC, precision and recall, calibration, features, loss, time");
         for part in ["fraud &lt;&amp;&gt;", "0.910", "look &lt;here&gt;", "fraud@3", "prefers-color-scheme: dark", "@media print"]
         {
             assert!(page.contains(part), "{part}");
         }
         assert!(!page.contains("http://") || page.matches("http://").count() == page.matches("http://www.w3.org").count());
-        assert!(super::page(&json!({})).contains("<h1>job</h1>"));
+        assert!(super::page(&JobResult::default(), &[]).contains("<h1>job</h1>"));
     }
 
     #[test]
     fn rows_add_up_and_nothing_reads_like_a_program() {
-        let page = page(&json!({
-            "recipe": {"target": "y"}, "rows": {"prepared": 1000, "train": 600, "test": 277},
-            "params": {"data": {"text": "here"}, "leak": {"bool": false}}, "phases": [{"name": "plan", "seconds": 4.2e-4}],
-        }));
+        let page = page(
+            &parse_result(json!({
+                "recipe": {"target": "y"}, "rows": {"prepared": 1000, "train": 600, "test": 277},
+                "params": {"data": {"text": "here"}, "leak": {"bool": false}}, "phases": [{"name": "plan", "seconds": 4.2e-4}],
+            })),
+            &[],
+        );
         for part in ["left out", ">123<", "data: here; leak: false", "0.001"] {
             assert!(page.contains(part), "{part}: {page}");
         }

@@ -1,23 +1,19 @@
 //! How good a model is, in pictures: of probabilities ROC, precision and recall, and calibration; of numbers what was predicted
 //! beside what was right; of many classes what is taken for what.
 
-use serde_json::Value;
+use sheaf_records::job_result::JobResult;
 
 use super::charts::{Axes, Line, histogram, lines, plain, points};
-use super::{charts_of, entries, figure, list, numbers};
+use super::{charts_of, figure};
 use crate::render::format;
 
 /// Groups of rows of a calibration curve.
 const GROUPS: f64 = 12.0;
 
 /// The charts that a result has data for.
-pub fn charts(result: &Value) -> Option<String> {
-    let (segment, curve) = entries(result, "curves").into_iter().next()?;
-    let triple = |point: &Value| <[f64; 3]>::try_from(numbers(point.as_array()?)).ok();
-    let pair = |point: &Value| <[f64; 2]>::try_from(numbers(point.as_array()?)).ok();
-    let scores: Vec<[f64; 3]> = list(curve, "scores").iter().filter_map(triple).collect();
-    let rows: Vec<[f64; 2]> = list(curve, "rows").iter().filter_map(pair).collect();
-    let drawn = if scores.is_empty() { of_numbers(&rows) } else { of_probabilities(&scores) };
+pub fn charts(result: &JobResult) -> Option<String> {
+    let (segment, curve) = result.curves.first_key_value()?;
+    let drawn = if curve.scores.is_empty() { of_numbers(&curve.rows) } else { of_probabilities(&curve.scores) };
     drawn.map(|charts| format!("<p class=\"quiet\">on the {} rows</p>{charts}", plain(segment)))
 }
 
@@ -74,17 +70,16 @@ fn of_numbers(rows: &[[f64; 2]]) -> Option<String> {
 }
 
 /// The confusion matrix of the last segment; the darker a cell, the more rows of its class.
-pub fn confusion(result: &Value) -> Option<String> {
-    let all = entries(result, "confusion");
-    let of = |segment: &str| all.iter().find(|(name, _)| *name == segment);
+pub fn confusion(result: &JobResult) -> Option<String> {
+    let all = result.confusion.as_ref()?;
+    let of = |segment: &str| all.get_key_value(segment);
     let (segment, confusion) = ["test", "validation", "train"].into_iter().find_map(of)?;
-    let classes: Vec<&str> = list(confusion, "classes").iter().filter_map(Value::as_str).collect();
-    let counts: Vec<Vec<f64>> = list(confusion, "counts").iter().filter_map(|row| Some(numbers(row.as_array()?))).collect();
+    let (classes, counts) = (&confusion.classes, &confusion.counts);
     if classes.is_empty() || counts.len() != classes.len() {
         return None;
     }
     let heads: String = classes.iter().map(|class| format!("<th class=\"number\">{}</th>", plain(class))).collect();
-    let row = |(class, row): (&&str, &Vec<f64>)| {
+    let row = |(class, row): (&String, &Vec<f64>)| {
         let total: f64 = row.iter().sum();
         let cell = |count: &f64| {
             let share = if total > 0.0 { 70.0 * count / total } else { 0.0 };
@@ -95,7 +90,7 @@ pub fn confusion(result: &Value) -> Option<String> {
         };
         format!("<tr><th>{}</th>{}</tr>", plain(class), row.iter().map(cell).collect::<String>())
     };
-    let body: String = classes.iter().zip(&counts).map(row).collect();
+    let body: String = classes.iter().zip(counts).map(row).collect();
     Some(format!(
         "<p class=\"quiet\">on the {segment} rows</p><div class=\"table\"><table><thead><tr><th>right \\ predicted</th>{heads}</tr></thead><tbody>{body}</tbody></table></div>\n"
     ))

@@ -1,17 +1,26 @@
 //! The training recipe of a model: data, split and feature steps. Keys read, all optional: `recipe {tables, target, target_transform, split, steps}`, `rows`.
 
-use serde_json::Value;
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use sheaf_job::Param;
+use sheaf_records::job_result::{JobResult, PREPARED_ROWS, RecipeStep};
 
 use super::charts::plain;
-use super::{list, table, text};
+use super::table;
 use crate::render::format;
 
-pub fn data(result: &Value) -> Option<String> {
-    let recipe = result.get("recipe")?;
-    let said = ["tables", "target", "target_transform", "split"].into_iter().filter(|key| !recipe[*key].is_null());
-    let facts: Vec<Vec<String>> = said.map(|key| vec![key.to_owned(), plain(written(&recipe[key]))]).collect();
-    let all = result["rows"]["prepared"].as_u64()?;
-    let counted = |name| Some((name, result["rows"][name].as_u64()?));
+pub fn data(result: &JobResult) -> Option<String> {
+    let recipe = result.recipe.as_ref()?;
+    let said = [
+        ("tables", Some(recipe.tables.join(", "))),
+        ("target", recipe.target.clone()),
+        ("target_transform", recipe.target_transform.map(|transform| transform.name().to_owned())),
+        ("split", Some(recipe.split.clone())),
+    ];
+    let facts: Vec<Vec<String>> = said.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), plain(value?)])).collect();
+    let all = result.row_count(PREPARED_ROWS)?;
+    let counted = |name| Some((name, result.row_count(name)?));
     let used: Vec<(&str, u64)> = ["train", "validation", "test"].into_iter().filter_map(counted).collect();
     // As those in the gap of a split by time.
     let rest = all.saturating_sub(used.iter().map(|(_, rows)| rows).sum());
@@ -23,20 +32,19 @@ pub fn data(result: &Value) -> Option<String> {
     Some(table(&[("", false), ("", false)], &facts)? + &segments)
 }
 
-pub fn steps(result: &Value) -> Option<String> {
-    let row = |step: &Value| {
-        vec![plain(text(step, "name").unwrap_or_default()), format!("<code>{}</code>", plain(written(&step["arguments"])))]
-    };
-    table(&[("step", false), ("with", false)], &list(&result["recipe"], "steps").iter().map(row).collect::<Vec<_>>())
+pub fn steps(result: &JobResult) -> Option<String> {
+    let row = |step: &RecipeStep| vec![plain(&step.name), format!("<code>{}</code>", plain(written(&step.arguments)))];
+    table(&[("step", false), ("with", false)], &result.recipe.as_ref()?.steps.iter().map(row).collect::<Vec<_>>())
 }
 
 /// The parameters of a run, each of which is its value under the name of its type.
-pub fn parameters(params: &Value) -> Option<String> {
-    let of = |(name, typed): (&String, &Value)| {
-        let value = typed.as_object().and_then(|typed| typed.values().next()).unwrap_or(typed);
+pub fn parameters(params: &BTreeMap<String, Param>) -> Option<String> {
+    let of = |(name, param): (&String, &Param)| {
+        let typed = json!(param);
+        let value = typed.as_object().and_then(|typed| typed.values().next()).unwrap_or(&typed);
         format!("{name}: {}", written(value))
     };
-    Some(params.as_object()?.iter().map(of).collect::<Vec<_>>().join("; ")).filter(|said| !said.is_empty())
+    Some(params.iter().map(of).collect::<Vec<_>>().join("; ")).filter(|said| !said.is_empty())
 }
 
 /// A value without the marks of JSON.

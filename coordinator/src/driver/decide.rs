@@ -2,7 +2,6 @@
 //! where it has trained on all rows those of the models of the folds, together.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use sheaf_dataflow::measures::Own;
 use sheaf_dataflow::pipeline::Pipeline;
 use sheaf_dataflow::view::View;
@@ -16,6 +15,7 @@ use sheaf_learn::model::Model;
 use sheaf_learn::shard::Segment;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::DecisionRule;
 
 use super::Driver;
 use super::folds::Folds;
@@ -36,10 +36,10 @@ pub async fn run(
     rows: &Rows<'_>,
     folds: Option<&Folds>,
     artifact: &mut Artifact,
-) -> Result<Value, Fault> {
+) -> Result<Option<DecisionRule>, Fault> {
     let evaluate = &job.evaluate;
     if evaluate.calibrate.is_none() && evaluate.threshold.is_none() {
-        return Ok(Value::Null);
+        return Ok(None);
     }
     let Decision { calibration, chosen } = match driver.enter("decide", "").await? {
         Some(decision) => decision,
@@ -54,10 +54,16 @@ pub async fn run(
     let Chosen { threshold, precision, recall } = chosen.unwrap_or(Chosen { threshold: EVEN, precision: None, recall: None });
     let on = evaluate.chooses().then(|| folds.map_or(Segment::Validation.name(), Folds::segment));
     let by = evaluate.threshold.as_ref().map(Threshold::words);
-    let told =
-        json!({"threshold": threshold, "by": by, "on": on, "precision": precision, "recall": recall, "calibration": calibration});
+    let told = DecisionRule {
+        threshold: Some(threshold),
+        by,
+        on: on.map(str::to_owned),
+        precision,
+        recall,
+        calibration: calibration.clone(),
+    };
     artifact.model = decided(&artifact.model, calibration, threshold);
-    Ok(told)
+    Ok(Some(told))
 }
 
 async fn choose(

@@ -1,11 +1,11 @@
 //! A job with an existing model: its rows are prepared and checked, the model is measured and scores; nothing is trained
 //! and nothing is published.
 
-use serde_json::json;
 use sheaf_dataflow::view::View;
 use sheaf_job::Job;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{ModelIdentity, ResultState};
 use sheaf_records::order::Existing;
 
 use super::measuring::Rows;
@@ -19,11 +19,14 @@ pub async fn run(driver: &mut Driver, existing: &Existing) -> Result<Finish, Fau
     let dataset = phases::prepare(driver, job, &planned).await?;
     let mut report = Report::of(&dataset);
     report.checks = checks::run(driver, job, &planned, &dataset).await?;
-    report.model = json!({
-        "name": model.name, "version": model.version, "sha256": model.sha256, "reference": model.reference
+    report.model = Some(ModelIdentity {
+        name: model.name.clone().into(),
+        version: model.version.into(),
+        reference: Some(model.reference.clone()),
+        sha256: model.sha256.clone(),
     });
     if let Some(broken) = run::broken_checks(&report.checks) {
-        return Ok(Finish { result: report.result(driver, job, "failed"), broken: Some(broken) });
+        return Ok(Finish { result: report.result(driver, job, ResultState::Failed), broken: Some(broken) });
     }
     let artifact = Artifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
     stages::prepared(driver, job, &dataset, &mut report).await?;
@@ -37,7 +40,7 @@ pub async fn run(driver: &mut Driver, existing: &Existing) -> Result<Finish, Fau
         run::evaluate(driver, job, &rows, &view, &artifact, &mut report).await?;
     }
     let mut broken = limits::judge(job, &mut report);
-    let state = if broken.is_some() { "failed" } else { "succeeded" };
+    let state = if broken.is_some() { ResultState::Failed } else { ResultState::Succeeded };
     let mut result = report.result(driver, job, state);
     if let (Some(section), None) = (&job.predict, &broken) {
         broken = predict::section(driver, job, section, model.clone(), &mut result).await?;

@@ -1,7 +1,7 @@
 //! What features mean to the final model: how much worse it is with each of them shuffled (Breiman 2001), and how its predictions depend
 //! on the most important ones.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use sheaf_dataflow::measures::Own;
 use sheaf_dataflow::view::Beside;
 use sheaf_job::features::frame::meant;
@@ -14,6 +14,7 @@ use sheaf_learn::metrics::intervals::mean_and_deviation;
 use sheaf_learn::model::Task;
 use sheaf_learn::shard::{Schema, Segment};
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{ModelExplanation, PermutationImportance};
 
 use super::Driver;
 use super::lane::Lane;
@@ -44,16 +45,16 @@ pub async fn run(
     rows: &Rows<'_>,
     subject: Subject<'_>,
     segment: Option<Segment>,
-) -> Result<Value, Fault> {
-    let (Some(wanted), Some(segment)) = (&job.evaluate.explain, segment) else { return Ok(Value::Null) };
+) -> Result<Option<ModelExplanation>, Fault> {
+    let (Some(wanted), Some(segment)) = (&job.evaluate.explain, segment) else { return Ok(None) };
     if let Some(found) = driver.enter("explain", "").await? {
-        return Ok(found);
+        return Ok(Some(found));
     }
     let mut lane = Lane::alone(driver, rows.dataset);
     let found = explain(&mut lane, job, wanted, subject, segment).await?;
     driver.book(lane.account);
     driver.finish(&found).await?;
-    Ok(found)
+    Ok(Some(found))
 }
 
 async fn explain(
@@ -62,7 +63,7 @@ async fn explain(
     wanted: &Explanation,
     subject: Subject<'_>,
     segment: Segment,
-) -> Result<Value, Fault> {
+) -> Result<ModelExplanation, Fault> {
     let (task, schema) = (subject.model.task(), &subject.pipeline.schema);
     let metric = Metric::parse(task, wanted.metric.as_ref().unwrap_or(&job.evaluate.metric_names(task)[0]))?;
     let mut question = subject.question(segment, vec![metric.name.to_owned()], &Own::default());
@@ -80,17 +81,23 @@ async fn explain(
         |(at, repeats): (usize, &Vec<Measured>)| Some((at, mean_and_deviation(&repeats.iter().map(loss).collect::<Vec<_>>())?));
     let mut losses: Vec<(usize, (f64, f64))> = assessed.shuffled.iter().enumerate().filter_map(of).collect();
     losses.sort_by(|a, b| b.1.0.total_cmp(&a.1.0));
-    let importance: Value =
-        losses.iter().map(|(at, (mean, std))| json!({"feature": schema.features[*at].name, "mean": mean, "std": std})).collect();
+    let importance = losses
+        .iter()
+        .map(|(at, (mean, std))| PermutationImportance {
+            feature: schema.features[*at].name.clone(),
+            mean: Some(*mean),
+            std: Some(*std),
+        })
+        .collect();
 
     let mut shown = named(job, schema)?;
     if shown.is_empty() {
         shown = losses.iter().map(|(at, _)| *at).take(SHOWN).collect();
     }
-    let classes = (task == Task::Multiclass).then_some(&schema.classes);
+    let classes = (task == Task::Multiclass).then(|| schema.classes.clone());
     let (model, outputs, schema) = (subject.model.open(schema), subject.model.outputs(schema), schema.clone());
     let curves = move || shown.into_iter().filter_map(|at| dependence(&*model, outputs, &schema, &drawn, at)).collect();
     let curves: Vec<Dependence> =
         tokio::task::spawn_blocking(curves).await.map_err(|e| Fault::internal(format!("compute partial dependence: {e}")))?;
-    Ok(json!({"segment": segment, "metric": metric.name, "importance": importance, "classes": classes, "dependence": curves}))
+    Ok(ModelExplanation { segment, metric: metric.name.to_owned(), importance, classes, dependence: curves })
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use sheaf_dataflow::pipeline::Pipeline;
 use sheaf_job::{FOLDS, Job, Split, Train, written_time};
 use sheaf_learn::metrics::intervals::mean_and_deviation;
 use sheaf_learn::shard::Segment;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{CrossValidation, FoldMetric, JobResult, MetricValues, NullableField};
 
 use super::Driver;
 use super::held_out::{HeldOut, Tested};
@@ -72,8 +72,8 @@ impl Folds {
     }
 
     /// The means by metric, as segments have their values.
-    pub fn means(&self) -> BTreeMap<&str, Option<f64>> {
-        self.metrics.iter().map(|(name, values)| (name.as_str(), mean(values))).collect()
+    pub fn means(&self) -> MetricValues {
+        self.metrics.iter().map(|(name, values)| (name.clone(), mean(values))).collect()
     }
 
     /// Why metrics have no mean.
@@ -94,14 +94,15 @@ impl Folds {
     }
 
     /// What the result object says of them.
-    pub fn summary(&self) -> Value {
-        let of = |values: &Vec<Option<f64>>| json!({"mean": mean(values), "std": deviation(values), "values": values});
-        let metrics: BTreeMap<&String, Value> = self.metrics.iter().map(|(name, values)| (name, of(values))).collect();
-        let mut out = json!({"count": self.rows.len(), "rows": self.rows, "iterations": self.iterations, "metrics": metrics});
-        if !self.from.is_empty() {
-            out["from"] = json!(self.from);
+    pub fn summary(&self) -> CrossValidation {
+        let of = |values: &Vec<Option<f64>>| FoldMetric { mean: mean(values), std: deviation(values), values: values.clone() };
+        CrossValidation {
+            count: self.rows.len(),
+            rows: self.rows.clone(),
+            iterations: self.iterations.clone(),
+            from: self.from.clone(),
+            metrics: self.metrics.iter().map(|(name, values)| (name.clone(), of(values))).collect(),
         }
-        out
     }
 }
 
@@ -170,20 +171,24 @@ async fn test(
 }
 
 /// Adds the folds to what a result says of segments.
-pub fn tell(folds: &Folds, result: &mut Value) {
+pub fn tell(folds: &Folds, result: &mut JobResult) {
     let segment = folds.segment();
-    result["metrics"][segment] = json!(folds.means());
-    result["rows"][segment] = json!(folds.rows());
+    result.metrics.get_or_insert_default().insert(segment.to_owned(), folds.means());
+    result.rows.get_or_insert_default().insert(segment.to_owned(), folds.rows());
     if !folds.undefined().is_empty() {
-        result["undefined"][segment] = json!(folds.undefined());
+        let mut undefined = result.undefined.get().cloned().unwrap_or_default();
+        undefined.insert(segment.to_owned(), folds.undefined().clone());
+        result.undefined = NullableField::Present(undefined);
     }
     if segment == FOLDS {
-        result[FOLDS] = folds.summary();
+        result.folds = Some(folds.summary());
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn tested(iterations: u32, auc: Option<f64>) -> Tested {
@@ -198,15 +203,15 @@ mod tests {
     fn folds_have_a_mean_if_each_has_a_value() {
         let folds = Folds::of(&Job::named("x"), vec![tested(10, Some(0.5)), tested(13, Some(0.75)), tested(12, Some(1.0))]);
         assert_eq!((folds.mean("auc"), folds.mean("f1"), folds.rows(), folds.rounds()), (Some(0.75), None, 30, 12));
-        let mut result = json!({"metrics": {"train": {}}, "rows": {}, "undefined": null});
+        let mut result = JobResult { undefined: NullableField::Null, ..JobResult::default() };
         tell(&folds, &mut result);
-        assert_eq!(result["metrics"]["folds"], json!({"auc": 0.75}));
-        assert_eq!(result["folds"]["metrics"]["auc"]["std"], json!((0.125_f64 / 3.0).sqrt()));
-        assert_eq!(result["undefined"], Value::Null);
+        assert_eq!(json!(result)["metrics"]["folds"], json!({"auc": 0.75}));
+        assert_eq!(json!(result)["folds"]["metrics"]["auc"]["std"], json!((0.125_f64 / 3.0).sqrt()));
+        assert_eq!(json!(result)["undefined"], Value::Null);
         let broken = Folds::of(&Job::named("x"), vec![tested(1, Some(0.5)), tested(2, None)]);
         assert_eq!((broken.mean("auc"), broken.rounds()), (None, 2));
         tell(&broken, &mut result);
-        assert_eq!(result["undefined"]["folds"]["auc"], "fold 2: no positive rows");
-        assert_eq!(result["folds"]["metrics"]["auc"]["values"], json!([0.5, null]));
+        assert_eq!(json!(result)["undefined"]["folds"]["auc"], "fold 2: no positive rows");
+        assert_eq!(json!(result)["folds"]["metrics"]["auc"]["values"], json!([0.5, null]));
     }
 }

@@ -1,9 +1,9 @@
 //! Limits beside what was measured. A metric that has no value breaks its limit.
 
-use serde_json::{Value, json};
 use sheaf_job::{Baseline, Job, Limit};
 use sheaf_learn::metrics::assess::Values;
 use sheaf_learn::metrics::{canonical_name, fairness};
+use sheaf_records::job_result::LimitResult;
 
 use super::run::Report;
 use super::scrutiny::{Scrutiny, Seen};
@@ -49,7 +49,7 @@ fn value(limit: &Limit, slice: Option<&Values>, seen: Option<&Seen>, scrutiny: &
 }
 
 /// What the result says of a limit, and the message if it is broken.
-fn one(limit: &Limit, slice: Option<&Values>, Report { metrics, folds, scrutiny, .. }: &Report) -> (Value, Option<String>) {
+fn one(limit: &Limit, slice: Option<&Values>, Report { metrics, folds, scrutiny, .. }: &Report) -> (LimitResult, Option<String>) {
     let own = match folds.as_ref().filter(|folds| folds.segment() == limit.segment) {
         _ if !limit.slice.is_empty() => value(limit, slice, scrutiny.segments.get(&limit.segment), scrutiny),
         Some(folds) => folds.mean(&limit.metric),
@@ -69,7 +69,7 @@ fn one(limit: &Limit, slice: Option<&Values>, Report { metrics, folds, scrutiny,
     let pair = |(column, value): (&String, &Option<String>)| format!("{column}={}", value.as_deref().unwrap_or("null"));
     let columns = slice.map_or_else(|| limit.slice.clone(), |values| limit.slice.iter().zip(values).map(pair).collect());
     let name = Limit { slice: columns, ..limit.clone() }.name();
-    let mut told = json!({"name": name, "value": own, "min": min, "max": max, "passed": passed});
+    let mut told = LimitResult { name: name.clone(), value: own, min, max, passed, model: None };
     let found = own.map_or_else(|| "has no value".to_owned(), |v| format!("is {v:.6}"));
     let wanted: Vec<String> =
         [min.map(|m| format!("at least {m}")), max.map(|m| format!("at most {m}"))].into_iter().flatten().collect();
@@ -79,7 +79,7 @@ fn one(limit: &Limit, slice: Option<&Values>, Report { metrics, folds, scrutiny,
     }
     if let Some(model) = below.or(above) {
         complaint += &format!(", by {model}");
-        told["model"] = json!(model);
+        told.model = Some(model);
     }
     if own.is_none() && slice.is_some() {
         complaint += "; `min_rows` leaves small slices out";

@@ -45,6 +45,7 @@ use sheaf_cluster::id::{JobId, Stage};
 use sheaf_cluster::stage::StagePlan;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::JobResult;
 use sheaf_records::needs::{RUNNING, Running};
 use sheaf_records::order::{ModelId, Order};
 use sheaf_records::work::{Work, WorkWriter};
@@ -107,7 +108,7 @@ async fn drive(context: Context, job: JobId, stopped: oneshot::Receiver<Stop>) {
 /// What a driver ends with when the phases went through.
 pub struct Finish {
     /// The result object.
-    pub result: serde_json::Value,
+    pub result: JobResult,
     /// A broken limit or check, which makes the job a failed one that still has a result.
     pub broken: Option<String>,
 }

@@ -1,6 +1,5 @@
 //! One look at the rows of a model at work: all of them beside those of training, and those with labels as test rows.
 
-use serde_json::Value;
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::{Planned, plan};
 use sheaf_dataflow::rows::Rows;
@@ -8,6 +7,7 @@ use sheaf_job::Job;
 use sheaf_learn::drift::Tally;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{JobResult, LimitResult, MetricValues, ResultState};
 use sheaf_records::observation::{LABELLED, Observation, Verdict};
 use sheaf_records::order::Existing;
 use sheaf_score::watcher::{self, Watcher};
@@ -33,7 +33,7 @@ pub async fn run(
     };
     seen.notes.extend(why_not.map(|why| format!("quality is not measured: {why}")));
     let limits = std::mem::take(&mut report.limits);
-    let mut result = report.result(driver, job.as_ref().unwrap_or(&existing.job), "succeeded");
+    let mut result = report.result(driver, job.as_ref().unwrap_or(&existing.job), ResultState::Succeeded);
     add_labelled(&mut seen, &result, &limits);
     let broken = watcher::tell(&driver.context.registry, Some(seen), &mut result).await?;
     Ok(Finish { result, broken })
@@ -81,33 +81,30 @@ async fn measure(
 }
 
 /// Metrics, slices, fairness and limits of a result as part of an observation. A day without a fraud has no AUC, and is no alarm.
-fn add_labelled(seen: &mut Observation, result: &Value, limits: &[Value]) {
-    fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-        value.as_object().into_iter().flatten()
-    }
-    let mut add = |subject: &str, figures: &Value| {
-        for (name, value) in entries(figures).filter_map(|(name, value)| Some((name, value.as_f64()?))) {
+fn add_labelled(seen: &mut Observation, result: &JobResult, limits: &[LimitResult]) {
+    let finite = |value: Option<f64>| value.filter(|value| value.is_finite());
+    let mut add = |subject: &str, figures: &MetricValues| {
+        for (name, value) in figures.iter().filter_map(|(name, value)| Some((name, finite(*value)?))) {
             // What all rows say stays.
             seen.figures.entry(subject.to_owned()).or_default().entry(name.clone()).or_insert(value);
         }
     };
-    add(LABELLED, &result["metrics"]["test"]);
-    add(LABELLED, &serde_json::json!({"rows": result["rows"]["test"]}));
-    entries(&result["fairness"]["test"]).for_each(|(column, figures)| add(column, figures));
-    for (column, slices) in entries(&result["slices"]["test"]) {
-        for slice in slices.as_array().into_iter().flatten() {
-            let values: Vec<&str> =
-                slice["values"].as_array().into_iter().flatten().map(|value| value.as_str().unwrap_or("null")).collect();
-            add(&format!("{column}={}", values.join(",")), &slice["metrics"]);
+    if let Some(metrics) = result.split_metrics("test") {
+        add(LABELLED, metrics);
+    }
+    add(LABELLED, &MetricValues::from([("rows".to_owned(), result.row_count("test").map(|rows| rows as f64))]));
+    result.fairness.get("test").into_iter().flatten().for_each(|(column, figures)| add(column, figures));
+    for (column, slices) in result.slices.as_ref().and_then(|slices| slices.get("test")).into_iter().flatten() {
+        for slice in slices {
+            let values: Vec<&str> = slice.values.iter().map(|value| value.as_deref().unwrap_or("null")).collect();
+            add(&format!("{column}={}", values.join(",")), &slice.metrics);
         }
     }
     for limit in limits {
-        let name = limit["name"].as_str().unwrap_or_default().trim_start_matches("test.").to_owned();
-        match ["value", "min", "max"].map(|key| limit[key].as_f64()) {
+        let name = limit.name.trim_start_matches("test.").to_owned();
+        match [limit.value, limit.min, limit.max].map(finite) {
             [None, ..] => seen.notes.push(format!("{name} is not judged: it is not defined over the rows with labels")),
-            [value, min, max] => {
-                seen.limits.push(Verdict { name, value, min, max, p_value: None, passed: limit["passed"] == true })
-            }
+            [value, min, max] => seen.limits.push(Verdict { name, value, min, max, p_value: None, passed: limit.passed }),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Scoring rows with a model, distributed: an order of its own, or the `predict` section of a job.
 
-use serde_json::{Value, json};
 use sheaf_job::{Job, PredictSection};
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{JobResult, NullableField, PhaseDuration, SCORED_ROWS};
 use sheaf_records::observation::Observation;
 use sheaf_records::order::{ModelId, Predict, of_section};
 use sheaf_score::watcher::{self, Watcher};
@@ -14,18 +14,13 @@ use crate::validate::load_artifact;
 /// Takes a prediction through its phases.
 pub async fn run(driver: &mut Driver, order: &Predict) -> Result<Finish, Fault> {
     let (written, seen) = score(driver, order).await?;
-    let mut result = json!({
-        "job": driver.job.0,
-        "name": order.job.name,
-        "state": "succeeded",
-        "params": order.job.params,
-        "model": {"reference": order.reference, "sha256": order.model},
-        "phases": phase_list(driver),
-        "work": account::work(&driver.accounts),
-        "rows": {"scored": written.rows},
-        "outputs": [written.path],
-        "warnings": driver.warnings,
-    });
+    let mut result = JobResult {
+        job: NullableField::Present(driver.job.0.clone()),
+        phases: Some(phase_list(driver)),
+        work: Some(account::work(&driver.accounts)),
+        warnings: Some(driver.warnings.clone()),
+        ..JobResult::from_prediction(order, written.rows, written.path)
+    };
     let broken = watcher::tell(&driver.context.registry, seen, &mut result).await?;
     Ok(Finish { result, broken })
 }
@@ -37,19 +32,17 @@ pub async fn section(
     job: &Job,
     section: &PredictSection,
     model: ModelId,
-    result: &mut Value,
+    result: &mut JobResult,
 ) -> Result<Option<String>, Fault> {
     let accepted = driver.scored.clone();
     driver.data = accepted.ok_or_else(|| Fault::internal("the rows to be scored were not planned when the job was accepted"))?;
     driver.part = Part::Prediction;
     let (written, seen) = score(driver, &of_section(job, section, model)?).await?;
-    if let Some(outputs) = result["outputs"].as_array_mut() {
-        outputs.push(json!(written.path));
-    }
-    result["rows"]["scored"] = json!(written.rows);
-    result["phases"] = json!(phase_list(driver));
-    result["work"] = json!(account::work(&driver.accounts));
-    result["warnings"] = json!(driver.warnings);
+    result.outputs.get_or_insert_default().push(written.path);
+    result.rows.get_or_insert_default().insert(SCORED_ROWS.to_owned(), written.rows);
+    result.phases = Some(phase_list(driver));
+    result.work = Some(account::work(&driver.accounts));
+    result.warnings = Some(driver.warnings.clone());
     watcher::tell(&driver.context.registry, seen, result).await
 }
 
@@ -68,6 +61,6 @@ async fn score(driver: &mut Driver, order: &Predict) -> Result<(Written, Option<
 }
 
 /// The finished phases with their seconds, as results tell them.
-pub fn phase_list(driver: &Driver) -> Vec<Value> {
-    driver.seconds.iter().map(|(name, seconds)| json!({"name": name, "seconds": seconds})).collect()
+pub fn phase_list(driver: &Driver) -> Vec<PhaseDuration> {
+    driver.seconds.iter().map(|(name, seconds)| PhaseDuration { name: name.clone(), seconds: *seconds, rows: None }).collect()
 }

@@ -1,11 +1,11 @@
 //! The aliases of a model that was just published: one that it gets in any case, and one that it has to win.
 
-use serde_json::{Value, json};
 use sheaf_dataflow::sql::at_work::made_otherwise;
 use sheaf_job::{Contest, Job};
 use sheaf_learn::metrics::intervals::Difference;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{MetricDifference, PromotionResult};
 use sheaf_records::order::ModelId;
 use sheaf_records::registry::{Reason, Registry};
 
@@ -13,7 +13,12 @@ use super::Driver;
 use super::scrutiny::Scrutiny;
 
 /// Moves them; gives what the result says of the contest, null where there is none.
-pub async fn aliases(driver: &Driver, job: &Job, (name, version): (&str, u32), scrutiny: &Scrutiny) -> Result<Value, Fault> {
+pub async fn aliases(
+    driver: &Driver,
+    job: &Job,
+    (name, version): (&str, u32),
+    scrutiny: &Scrutiny,
+) -> Result<Option<PromotionResult>, Fault> {
     let registry = &driver.context.registry;
     let reason = |why: &str| Reason {
         by: format!("job {}", job.name),
@@ -24,7 +29,7 @@ pub async fn aliases(driver: &Driver, job: &Job, (name, version): (&str, u32), s
     if let Some(alias) = job.publish.as_ref().and_then(|publish| publish.alias.as_ref()) {
         registry.set_alias(name, alias, version, &reason("published")).await?;
     }
-    let Some(contest @ Contest { alias, metric, .. }) = &job.evaluate.contest else { return Ok(Value::Null) };
+    let Some(contest @ Contest { alias, metric, .. }) = &job.evaluate.contest else { return Ok(None) };
     let rival = scrutiny.baselines.get(alias);
     let difference = rival.filter(|rival| rival.segments.contains_key("test")).and_then(|rival| rival.differences.get(metric));
     let (mut promoted, mut why) = match rival {
@@ -41,7 +46,14 @@ pub async fn aliases(driver: &Driver, job: &Job, (name, version): (&str, u32), s
     }
     let text = format!("{name}@{version} is {}promoted to {alias}: {why}", if promoted { "" } else { "not " });
     let rival = rival.map(|rival| rival.model.pinned());
-    Ok(json!({"alias": alias, "promoted": promoted, "rival": rival, "metric": metric, "difference": difference, "text": text}))
+    Ok(Some(PromotionResult {
+        alias: alias.clone(),
+        promoted,
+        rival,
+        metric: metric.clone(),
+        difference: difference.map(MetricDifference::from),
+        text,
+    }))
 }
 
 /// Why no gain would count: somebody has taken this version back, or the rival was measured by columns that it does not know.

@@ -23,6 +23,10 @@ use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput};
 use sheaf_learn::trees::importance::Importance;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{
+    DecisionRule, FeatureRanking, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField, PREPARED_ROWS,
+    PromotionResult, RankingCriterion, RecipeStep, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
+};
 use sheaf_records::onnx;
 use sheaf_records::order::ModelId;
 use sheaf_records::registry::{Export, Record};
@@ -45,7 +49,7 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     let mut report = Report::of(&dataset);
     report.checks = checks::run(driver, job, &planned, &dataset).await?;
     if let Some(broken) = broken_checks(&report.checks) {
-        return Ok(Finish { result: report.result(driver, job, "failed"), broken: Some(broken) });
+        return Ok(Finish { result: report.result(driver, job, ResultState::Failed), broken: Some(broken) });
     }
     stages::prepared(driver, job, &dataset, &mut report).await?;
     let (written, job) = (job, &split::settle(driver, job, &planned, &dataset).await?);
@@ -67,17 +71,17 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
             pipeline = fit(driver, "fit features again", &job, (&planned, &dataset), None).await?;
         }
         report.folds = (searched.refits() || job.folds().is_some()).then_some(tuned.folds);
-        report.parts.insert("tune", tuned.told);
+        report.tune = Some(tuned.told);
     }
     let job = &job;
-    report.parts.insert("recipe", recipe(job));
+    report.recipe = Some(recipe(job));
     explain::named(job, &pipeline.schema)?;
     for warning in profile_warnings(&pipeline, &json!(report.profile.moments))? {
         driver.warn(warning);
     }
     stages::features(driver, job, &pipeline, &planned, &dataset, &mut report).await?;
     let Some(train) = &job.train else {
-        return Ok(Finish { result: report.result(driver, job, "succeeded"), broken: None });
+        return Ok(Finish { result: report.result(driver, job, ResultState::Succeeded), broken: None });
     };
     if job.tune.is_none() {
         report.folds = folds::validate(driver, job, train, rows, &pipeline).await?;
@@ -85,12 +89,11 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     let params = trained_with(job, train, report.folds.as_ref());
     let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
     let trained = learn(driver, job, (train, params), &pipeline, &dataset, earlier.as_ref()).await?;
-    report.training = trained.summary(train, early_stopping);
+    report.training = Some(trained.summary(train, early_stopping));
     let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
     let mut artifact = Artifact::new(pipeline.for_scoring(), model);
     artifact.expected = trained.fitted.expected;
-    let decision = Box::pin(decide::run(driver, searched, rows, report.folds.as_ref(), &mut artifact)).await?;
-    report.parts.insert("decision", decision);
+    report.decision = Box::pin(decide::run(driver, searched, rows, report.folds.as_ref(), &mut artifact)).await?;
     report.sha256 = artifact.sha256()?;
     // What finds anomalies is measured only where there is a target all the same.
     if artifact.pipeline.target.is_some() || artifact.model.task() == Task::Cluster {
@@ -111,27 +114,23 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
 }
 
 /// What a result says of tables, split and feature steps. Reports are sent around, so it says no paths.
-fn recipe(job: &Job) -> Value {
-    let tables: Vec<&String> = job.tables.iter().filter(|table| table.sql.is_none()).map(|table| &table.name).collect();
-    let steps: Vec<Value> = job.features.iter().map(|step| json!({"name": step.name, "arguments": step.args})).collect();
-    let mut recipe = json!({"tables": tables, "target": job.columns.target, "split": split::in_words(job), "steps": steps});
-    if let Some(transform) = job.columns.target_transform {
-        recipe["target_transform"] = json!(transform);
+fn recipe(job: &Job) -> TrainingRecipe {
+    TrainingRecipe {
+        tables: job.tables.iter().filter(|table| table.sql.is_none()).map(|table| table.name.clone()).collect(),
+        target: job.columns.target.clone(),
+        target_transform: job.columns.target_transform,
+        split: split::in_words(job),
+        steps: job.features.iter().map(|step| RecipeStep { name: step.name.clone(), arguments: step.args.clone() }).collect(),
     }
-    recipe
 }
 
 /// The model that the job has just made, as its result names it.
-async fn model_of(driver: &Driver, artifact: &Artifact, result: &Value) -> Result<ModelId, Fault> {
-    let (name, version) = (result["model"]["name"].as_str(), result["model"]["version"].as_u64());
-    let reference = match (name, version) {
-        (Some(name), Some(version)) => format!("{name}@{version}"),
-        _ => driver.job.0.clone(),
-    };
+async fn model_of(driver: &Driver, artifact: &Artifact, result: &JobResult) -> Result<ModelId, Fault> {
+    let model = result.model.get();
     Ok(ModelId {
-        reference,
-        name: name.map(str::to_owned),
-        version: version.and_then(|v| u32::try_from(v).ok()),
+        reference: model.and_then(ModelIdentity::published_reference).unwrap_or_else(|| driver.job.0.clone()),
+        name: model.and_then(|model| model.name.get()).cloned(),
+        version: model.and_then(|model| model.version.get()).copied(),
         sha256: artifact.sha256()?,
         artifact: driver.context.documents.put(artifact).await?,
     })
@@ -145,17 +144,21 @@ pub struct Report {
     /// What the checks came to.
     pub checks: Vec<CheckOutcome>,
     profile: ProfileOutput,
-    training: Value,
+    training: Option<TrainingSummary>,
     pub metrics: Option<MetricsOutput>,
     /// Models that were tested on rows which the final one trains on.
     pub folds: Option<Folds>,
     pub scrutiny: Scrutiny,
-    pub limits: Vec<Value>,
-    /// Parts that not every result has, by their keys; null: not this one.
-    parts: BTreeMap<&'static str, Value>,
+    pub limits: Vec<LimitResult>,
+    tune: Option<TuningSummary>,
+    recipe: Option<TrainingRecipe>,
+    decision: Option<DecisionRule>,
+    explanation: Option<ModelExplanation>,
+    features: Option<FeatureRanking>,
+    promotion: Option<PromotionResult>,
     sha256: String,
     /// The model: `{name, version, sha256}`.
-    pub model: Value,
+    pub model: Option<ModelIdentity>,
     /// Folders that were written.
     pub outputs: Vec<String>,
 }
@@ -181,48 +184,41 @@ impl Report {
     }
 
     /// The result object.
-    pub fn result(&self, driver: &Driver, job: &Job, state: &str) -> Value {
-        let metrics = self.metrics.as_ref().map_or_else(|| json!({}), |m| json!(m.segments));
-        let mut rows = json!({"prepared": self.rows});
-        for (segment, count) in self.segment_rows() {
-            rows[segment] = json!(count);
-        }
-        let mut result = json!({
-            "job": driver.job.0,
-            "name": job.name,
-            "state": state,
-            "params": job.params,
-            "model": self.model,
-            "metrics": metrics,
-            "undefined": self.metrics.as_ref().map(|m| json!(m.undefined)),
-            "slices": {},
-            "limits": self.limits,
-            "checks": self.checks,
-            "training": self.training,
-            "phases": predict::phase_list(driver),
-            "work": account::work(&driver.accounts),
-            "rows": rows,
-            "data": self.data,
-            "outputs": self.outputs,
-            "warnings": driver.warnings,
-        });
-        if let Some(metrics) = self.metrics.as_ref().filter(|metrics| !metrics.classes.is_empty()) {
-            result["classes"] = json!(metrics.classes);
-        }
-        if let Some(metrics) =
-            self.metrics.as_ref().filter(|metrics| !metrics.classes.is_empty() || !metrics.confusion.is_empty())
-        {
-            result["confusion"] = json!(metrics.confusion);
-        }
-        if let Some(metrics) = self.metrics.as_ref().filter(|metrics| !metrics.curves.is_empty()) {
-            result["curves"] = json!(metrics.curves);
-        }
-        for (key, part) in self.parts.iter().filter(|(_, part)| !part.is_null()) {
-            result[key] = part.clone();
-        }
-        if let Some(cause) = &driver.cause {
-            result["trigger"] = json!(cause);
-        }
+    pub fn result(&self, driver: &Driver, job: &Job, state: ResultState) -> JobResult {
+        let metrics = self.metrics.as_ref();
+        let mut rows = BTreeMap::from([(PREPARED_ROWS.to_owned(), self.rows)]);
+        rows.extend(self.segment_rows());
+        let has_classes = |metrics: &&MetricsOutput| !metrics.classes.is_empty() || !metrics.confusion.is_empty();
+        let mut result = JobResult {
+            job: NullableField::Present(driver.job.0.clone()),
+            name: Some(job.name.clone()),
+            state: Some(state),
+            params: Some(job.params.clone()),
+            trigger: driver.cause.clone(),
+            model: self.model.clone().into(),
+            data: Some(self.data.clone()),
+            rows: Some(rows),
+            recipe: self.recipe.clone(),
+            checks: Some(self.checks.clone()),
+            training: self.training.clone().into(),
+            tune: self.tune.clone(),
+            decision: self.decision.clone(),
+            metrics: Some(metrics.map(|metrics| metrics.segments.clone()).unwrap_or_default()),
+            undefined: metrics.map(|metrics| metrics.undefined.clone()).into(),
+            classes: metrics.map(|metrics| metrics.classes.clone()).unwrap_or_default(),
+            confusion: metrics.filter(has_classes).map(|metrics| metrics.confusion.clone()),
+            curves: metrics.map(|metrics| metrics.curves.clone()).unwrap_or_default(),
+            slices: Some(BTreeMap::new()),
+            limits: Some(self.limits.clone()),
+            features: self.features.clone(),
+            explanation: self.explanation.clone(),
+            promotion: self.promotion.clone(),
+            outputs: Some(self.outputs.clone()),
+            phases: Some(predict::phase_list(driver)),
+            work: Some(account::work(&driver.accounts)),
+            warnings: Some(driver.warnings.clone()),
+            ..JobResult::default()
+        };
         self.scrutiny.tell(job, &mut result);
         self.folds.iter().for_each(|folds| folds::tell(folds, &mut result));
         result
@@ -293,19 +289,19 @@ impl Trained {
     }
 
     /// What the result object says of it.
-    fn summary(&self, train: &Train, early_stopping: bool) -> Value {
+    fn summary(&self, train: &Train, early_stopping: bool) -> TrainingSummary {
         let Fitted { iterations, converged, .. } = self.fitted;
-        let mut out = json!({"iterations": iterations, "converged": converged, "loss": self.losses});
         // Trees and epochs are counted up to a limit; such learners have no convergence criterion.
         let counted = registry::learner(&train.algorithm).ok().and_then(registry::Entry::effort).map(|param| param.name);
-        if let Some(unit) = counted.or(matches!(self.fitted.model, Model::Trees(_)).then_some("trees")) {
-            out["unit"] = json!(unit);
-            out["early_stopping"] = json!(early_stopping);
+        let unit = counted.or(matches!(self.fitted.model, Model::Trees(_)).then_some("trees"));
+        TrainingSummary {
+            iterations,
+            converged,
+            unit: unit.map(str::to_owned),
+            early_stopping: unit.map(|_| early_stopping),
+            loss: self.losses.iter().copied().map(Some).collect(),
+            validation_loss: self.validation_losses.iter().copied().map(Some).collect(),
         }
-        if !self.validation_losses.is_empty() {
-            out["validation_loss"] = json!(self.validation_losses);
-        }
-        out
     }
 }
 
@@ -370,7 +366,7 @@ pub async fn evaluate(
     let subject = Subject { view, pipeline: &artifact.pipeline, model: &artifact.model };
     let mut metrics = measure(driver, job, rows.dataset, subject).await?;
     report.scrutiny = Box::pin(scrutiny::run(driver, job, rows, subject, &mut metrics)).await?;
-    report.parts.insert("explanation", Box::pin(explain::run(driver, job, rows, subject, scrutiny::last(&metrics))).await?);
+    report.explanation = Box::pin(explain::run(driver, job, rows, subject, scrutiny::last(&metrics))).await?;
     report.metrics = Some(metrics);
     Ok(())
 }
@@ -401,8 +397,8 @@ async fn publish(
     mut report: Report,
     broken: Option<String>,
 ) -> Result<Finish, Fault> {
-    let state = if broken.is_some() { "failed" } else { "succeeded" };
-    if let Some(result) = driver.enter::<Value>("publish", "").await? {
+    let state = if broken.is_some() { ResultState::Failed } else { ResultState::Succeeded };
+    if let Some(result) = driver.enter::<JobResult>("publish", "").await? {
         return Ok(Finish { result, broken });
     }
     let document = driver.context.documents.put(artifact).await?;
@@ -410,9 +406,11 @@ async fn publish(
     let training_profile = profile::keep(driver, job, artifact, dataset, columns, predictions).await?;
     let schema = &artifact.pipeline.schema;
     let (intercept, coefficients) = artifact.model.kind().raw_coefficients(schema).unzip();
-    report.model = json!({"name": null, "version": null, "sha256": report.sha256});
+    let unpublished =
+        ModelIdentity { name: NullableField::Null, version: NullableField::Null, reference: None, sha256: report.sha256.clone() };
+    report.model = Some(unpublished.clone());
     let importances = artifact.model.kind().importances(schema);
-    report.parts.insert("features", largest(schema, importances.as_ref(), coefficients.as_ref()));
+    report.features = largest(schema, importances.as_ref(), coefficients.as_ref());
     let record = Record {
         name: None,
         version: None,
@@ -446,9 +444,10 @@ async fn publish(
         let exports = exports(driver, target, &name, artifact).await?;
         let published = registry.publish(&name, Record { exports, ..record }).await.map_err(Fault::internal)?;
         crash::point("after-publish");
-        report.model = json!({"name": name, "version": published.version, "sha256": report.sha256});
-        let promotion = promote::aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.scrutiny).await?;
-        report.parts.insert("promotion", promotion);
+        report.model =
+            Some(ModelIdentity { name: NullableField::Present(name.clone()), version: published.version.into(), ..unpublished });
+        report.promotion =
+            promote::aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.scrutiny).await?;
     }
     driver.finish(&report.result(driver, job, state)).await?;
     Ok(Finish { result: report.result(driver, job, state), broken })
@@ -462,19 +461,19 @@ fn largest(
     schema: &Schema,
     importances: Option<&BTreeMap<String, Importance>>,
     coefficients: Option<&BTreeMap<String, f64>>,
-) -> Value {
+) -> Option<FeatureRanking> {
     // What a hashed slot stands for nobody knows.
     let hashed = schema.features.iter().filter(|feature| matches!(feature.kind, FeatureKind::Sparse { .. }));
     let hashed: Vec<String> = hashed.map(|feature| format!("{}[", feature.name)).collect();
-    let (by, mut all): (&str, Vec<(&String, f64)>) = match (importances, coefficients) {
-        (Some(all), _) => ("gain", all.iter().map(|(name, importance)| (name, importance.gain)).collect()),
-        (None, Some(all)) => ("coefficient", all.iter().map(|(name, value)| (name, *value)).collect()),
-        (None, None) => return Value::Null,
+    let (by, mut all): (_, Vec<(&String, f64)>) = match (importances, coefficients) {
+        (Some(all), _) => (RankingCriterion::Gain, all.iter().map(|(name, importance)| (name, importance.gain)).collect()),
+        (None, Some(all)) => (RankingCriterion::Coefficient, all.iter().map(|(name, value)| (name, *value)).collect()),
+        (None, None) => return None,
     };
     all.retain(|(name, _)| !hashed.iter().any(|hashed| name.starts_with(hashed)));
     all.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
     all.truncate(MOST_NAMED);
-    json!({"by": by, "largest": all})
+    Some(FeatureRanking { by, largest: all.into_iter().map(|(name, value)| (name.clone(), Some(value))).collect() })
 }
 
 /// Writes the model in the formats that are asked for.

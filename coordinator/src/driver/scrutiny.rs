@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use sheaf_dataflow::view::{Beside, View};
 use sheaf_job::{Job, JobError, Limit};
 use sheaf_learn::metrics::MetricsOutput;
@@ -12,6 +11,7 @@ use sheaf_learn::metrics::fairness::{Group, Groups, NEEDS};
 use sheaf_learn::metrics::intervals::{Difference, interval};
 use sheaf_learn::shard::Segment;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{BaselineComparison, ConfidenceIntervals, JobResult, SliceMetrics};
 use sheaf_records::order::ModelId;
 
 use super::Driver;
@@ -46,7 +46,7 @@ pub struct Scrutiny {
     /// As limits name them; one that is not there yet is left out.
     pub baselines: BTreeMap<String, Other>,
     favours_positive: bool,
-    intervals: Value,
+    intervals: Option<ConfidenceIntervals>,
 }
 
 /// Whether the favourable class of a job is the positive one of these.
@@ -120,10 +120,13 @@ impl Look<'_> {
         (found.segments, drawn) = self.at(subject, &segments).await?;
         let own = &found.segments[last].all;
         if let Some(confidence) = evaluate.confidence {
-            let ends: BTreeMap<_, _> =
-                own.metrics.keys().map(|name| (name, interval(&drawn.replicates_of(name), confidence.level))).collect();
-            found.intervals =
-                json!({"segment": last, "level": confidence.level, "replicates": confidence.replicates, "metrics": ends});
+            let bounds = |name: &String| interval(&drawn.replicates_of(name), confidence.level).map(|ends| ends.map(Some));
+            found.intervals = Some(ConfidenceIntervals {
+                segment: last.to_owned(),
+                level: confidence.level,
+                replicates: confidence.replicates,
+                metrics: own.metrics.keys().map(|name| (name.clone(), bounds(name))).collect(),
+            });
         }
         segments.retain(|segment| self.is_close(*segment));
         for name in evaluate.baselines() {
@@ -192,25 +195,33 @@ impl Scrutiny {
     }
 
     /// Adds it to a result.
-    pub fn tell(&self, job: &Job, result: &mut Value) {
+    pub fn tell(&self, job: &Job, result: &mut JobResult) {
         let fair: Vec<String> =
             job.evaluate.fairness.iter().flat_map(|fairness| &fairness.columns).map(|columns| columns.join(",")).collect();
         for (segment, seen) in &self.segments {
             for (name, slices) in &seen.slices {
-                let of = |(values, own): &(Values, Measured)| json!({"values": values, "rows": own.rows, "metrics": own.metrics, "undefined": own.undefined});
-                result["slices"][segment][name] = slices.iter().map(of).collect();
+                let of = |(values, own): &(Values, Measured)| SliceMetrics {
+                    values: values.clone(),
+                    rows: own.rows,
+                    metrics: own.metrics.clone(),
+                    undefined: own.undefined.clone(),
+                };
+                let slicings = result.slices.get_or_insert_default().entry(segment.clone()).or_default();
+                slicings.insert(name.clone(), slices.iter().map(of).collect());
                 if fair.contains(name) {
-                    result["fairness"][segment][name] = json!(self.disparities(slices, 0));
+                    result.fairness.entry(segment.clone()).or_default().insert(name.clone(), self.disparities(slices, 0));
                 }
             }
         }
-        if !self.intervals.is_null() {
-            result["intervals"] = self.intervals.clone();
-        }
+        result.intervals.clone_from(&self.intervals);
         for (name, Other { model, segments, differences }) in &self.baselines {
-            let metrics: BTreeMap<_, _> = segments.iter().map(|(segment, seen)| (segment, &seen.all.metrics)).collect();
-            result["baselines"][name] =
-                json!({"model": model.pinned(), "sha256": model.sha256, "metrics": metrics, "differences": differences});
+            let comparison = BaselineComparison {
+                model: model.pinned(),
+                sha256: model.sha256.clone(),
+                metrics: segments.iter().map(|(segment, seen)| (segment.clone(), seen.all.metrics.clone())).collect(),
+                differences: differences.iter().map(|(metric, difference)| (metric.clone(), difference.into())).collect(),
+            };
+            result.baselines.insert(name.clone(), comparison);
         }
     }
 }

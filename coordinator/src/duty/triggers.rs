@@ -4,13 +4,13 @@
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use sheaf_cluster::durable::{JobState, Outcome};
 use sheaf_cluster::id::JobId;
 use sheaf_job::Job;
 use sheaf_job::file::is_registry_name;
 use sheaf_records::alert::Alert;
 use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::job_result::JobResult;
 use sheaf_records::order::Order;
 use sheaf_records::trigger::{Cause, Firing, FiringState, Standing, Template, Trigger};
 use sheaf_records::{now_ns, written_time};
@@ -216,12 +216,12 @@ impl Triggers {
                 Some(JobState::Ended(Outcome::Cancelled)) => (FiringState::Cancelled, String::new()),
                 Some(JobState::Ended(Outcome::Failed { message, .. })) => (FiringState::Failed, message),
                 Some(JobState::Ended(Outcome::Succeeded { result })) => {
-                    match self.context.documents.get::<Value>(&result).await {
+                    match self.context.documents.get::<JobResult>(&result).await {
                         Err(fault) if fault.retry => return Err(fault),
                         Err(fault) => (FiringState::Succeeded, fault.message),
                         Ok(result) => {
-                            promoted = result["promotion"]["promoted"].as_bool();
-                            (FiringState::Succeeded, result["promotion"]["text"].as_str().unwrap_or_default().to_owned())
+                            promoted = result.promotion.as_ref().map(|promotion| promotion.promoted);
+                            (FiringState::Succeeded, result.promotion.map(|promotion| promotion.text).unwrap_or_default())
                         }
                     }
                 }

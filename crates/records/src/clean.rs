@@ -13,6 +13,7 @@ use crate::needs::{NEEDS, Needs, RUNNING, Running, SIGN_HOLDS, SIGNS};
 use crate::registry::{Record, Registry, before, version_file};
 use crate::shelf::Shelf;
 use crate::trigger::Template;
+use crate::versioned::VersionedRecord;
 use crate::{observation, retry};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -169,7 +170,7 @@ impl Cleaner<'_> {
         let (folder, mut kept) = (format!("models/{name}"), self.named(name).await?);
         let (mut gone, mut exports) = (Vec::new(), BTreeSet::new());
         for (rank, version) in self.registry.versions(name).await?.into_iter().rev().enumerate() {
-            let Some(record) = self.shelf.read::<Record>(&version_file(name, version)).await? else { continue };
+            let Some(record) = self.shelf.read_versioned::<Record>(&version_file(name, version)).await? else { continue };
             let is_old = self.keep.versions.is_some_and(|most| rank >= most.max(1));
             let file = files.iter().find(|file| format!("{folder}/{}", file.name) == version_file(name, version));
             if let Some(file) = file.filter(|_| {
@@ -187,7 +188,7 @@ impl Cleaner<'_> {
                         continue;
                     }
                     // It may have been promoted at this moment.
-                    self.shelf.create(&version_file(name, version), &record).await?;
+                    self.shelf.create(&version_file(name, version), &VersionedRecord::new(&record)).await?;
                 }
             }
             kept.extend(record.warm_start.iter().filter(|parent| parent.name == record.name).filter_map(|parent| parent.version));

@@ -9,6 +9,7 @@ pub mod documents;
 pub mod exit;
 pub mod fault;
 pub mod foreign;
+pub mod job_result;
 pub mod needs;
 pub mod observation;
 pub mod onnx;
@@ -20,6 +21,7 @@ pub mod registry;
 pub mod retry;
 pub mod shelf;
 pub mod trigger;
+pub mod versioned;
 pub mod work;
 
 /// A time as records write it: RFC 3339 in UTC, to the second.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fault::Fault;
 use crate::shelf::Shelf;
+use crate::versioned::VersionedRecord;
 
 /// Where they are, below the store.
 pub const FOLDER: &str = "monitor";
@@ -130,7 +131,7 @@ impl<'a> History<'a> {
                     .map(|there| there.standing)
                     .unwrap_or_default(),
             );
-            if self.shelf.create(&self.file(last + 1), &observation).await? {
+            if self.shelf.create(&self.file(last + 1), &VersionedRecord::new(&observation)).await? {
                 self.shelf.write(&self.hint(), &(last + 1)).await?;
                 return Ok(observation);
             }
@@ -148,7 +149,7 @@ impl<'a> History<'a> {
 
     /// The one of a number, unless it was cleaned away.
     pub async fn get(&self, number: u64) -> Result<Option<Observation>, Fault> {
-        self.shelf.read(&self.file(number)).await
+        self.shelf.read_versioned(&self.file(number)).await
     }
 
     /// The newest ones, the oldest of them first.

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::reading::{self, TableReading};
 use sheaf_dataflow::stores::Stores;
@@ -23,8 +22,10 @@ use crate::documents::Documents;
 use crate::exit::Exit;
 use crate::fault::Fault;
 use crate::foreign::Origin;
+use crate::job_result::JobResult;
 use crate::order::ModelId;
 use crate::shelf::Shelf;
+use crate::versioned::VersionedRecord;
 pub use aliases::{Change, Reason, before};
 
 /// How a model came to be, and where it is.
@@ -51,7 +52,7 @@ pub struct Record {
     /// Version of the program.
     pub code_version: String,
     /// Everything the result object says (metrics, rows, checks, training …).
-    pub result: Value,
+    pub result: JobResult,
     /// Intercept on the raw scale of the features, for linear models.
     pub intercept: Option<f64>,
     /// Coefficients on the raw scale of the features, for linear models.
@@ -216,11 +217,11 @@ impl Registry {
         loop {
             self.shelf.write(&claim_file, &Claim { name: name.to_owned(), version }).await?;
             let record = Record { name: Some(name.to_owned()), version: Some(version), ..record.clone() };
-            if self.shelf.create(&version_file(name, version), &record).await? {
+            if self.shelf.create(&version_file(name, version), &VersionedRecord::new(&record)).await? {
                 return Ok(record);
             }
             // Ours, if a crash or a store that answered late lies between; else another job's.
-            let there: Option<Record> = self.shelf.read(&version_file(name, version)).await?;
+            let there: Option<Record> = self.shelf.read_versioned(&version_file(name, version)).await?;
             if let Some(there) = there.filter(|there| there.job_id == record.job_id || there.stands_for(&record)) {
                 return Ok(there);
             }
@@ -231,7 +232,7 @@ impl Registry {
     /// The newest of some versions that is this model.
     async fn same(&self, name: &str, versions: &[u32], record: &Record) -> Option<Record> {
         for version in versions.iter().rev() {
-            match self.shelf.read::<Record>(&version_file(name, *version)).await {
+            match self.shelf.read_versioned::<Record>(&version_file(name, *version)).await {
                 Ok(Some(there)) if there.stands_for(record) => return Some(there),
                 Ok(_) => {}
                 Err(error) => tracing::warn!(name, version, %error, "a version that cannot be read is not compared"),
@@ -252,7 +253,7 @@ impl Registry {
 
     /// Keeps a model with its job: readable as `JOB`.
     pub async fn keep(&self, record: &Record) -> Result<(), RegistryError> {
-        Ok(self.shelf.write(&format!("jobs/{}/model.json", record.job_id), record).await?)
+        Ok(self.shelf.write(&format!("jobs/{}/model.json", record.job_id), &VersionedRecord::new(record)).await?)
     }
 
     /// Versions of a model, ascending.
@@ -272,7 +273,7 @@ impl Registry {
         let mut all = Vec::new();
         for name in self.names().await? {
             for version in self.versions(&name).await? {
-                all.extend(self.shelf.read(&version_file(&name, version)).await?);
+                all.extend(self.shelf.read_versioned(&version_file(&name, version)).await?);
             }
         }
         Ok(all)
@@ -282,7 +283,7 @@ impl Registry {
     pub async fn resolve(&self, reference: &str) -> Result<Record, RegistryError> {
         let Some(version) = self.version_of(reference).await? else { return self.of_job(reference).await };
         let name = name_of(reference);
-        if let Some(record) = self.shelf.read(&version_file(name, version)).await? {
+        if let Some(record) = self.shelf.read_versioned(&version_file(name, version)).await? {
             return Ok(record);
         }
         Err(RegistryError::NotFound(format!(
@@ -312,7 +313,7 @@ impl Registry {
     }
 
     async fn of_job(&self, reference: &str) -> Result<Record, RegistryError> {
-        if let Some(record) = self.shelf.read(&format!("jobs/{reference}/model.json")).await? {
+        if let Some(record) = self.shelf.read_versioned(&format!("jobs/{reference}/model.json")).await? {
             return Ok(record);
         }
         let names = self.names().await?;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
 use sheaf_job::features::frame::meant;
 use sheaf_job::{Bound, JobError, Monitor, WITHOUT_LABELS};
 use sheaf_learn::drift::{FIGURES, MOST_SLICES, Pair, Reference, Slice, Tally, Watch, called};
@@ -12,6 +11,7 @@ use sheaf_learn::model::Task;
 use sheaf_learn::statistics::profile::ColumnProfile;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::{JobResult, ResultState};
 use sheaf_records::observation::{History, Observation, Verdict};
 use sheaf_records::order::Predict;
 use sheaf_records::profile::TrainingProfile;
@@ -151,11 +151,12 @@ pub async fn keep(registry: &Registry, seen: Observation) -> Result<Observation,
 }
 
 /// Keeps an observation, if there is one, and adds it to a result; gives what is broken.
-pub async fn tell(registry: &Registry, seen: Option<Observation>, result: &mut Value) -> Result<Option<String>, Fault> {
+pub async fn tell(registry: &Registry, seen: Option<Observation>, result: &mut JobResult) -> Result<Option<String>, Fault> {
     let Some(seen) = seen else { return Ok(None) };
     let seen = keep(registry, seen).await?;
-    result["monitor"] = json!(seen);
-    Ok(seen.complaint().inspect(|_| result["state"] = json!("failed")))
+    let complaint = seen.complaint();
+    result.monitor = Some(seen);
+    Ok(complaint.inspect(|_| result.state = Some(ResultState::Failed)))
 }
 
 /// Whether a class, by its name or as `true` or `false`, is the positive one of two. The error points at `place`.

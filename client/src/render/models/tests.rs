@@ -18,6 +18,12 @@ fn manifest() -> Value {
     })
 }
 
+/// Renders a card whose job result has the manifest's metrics and row counts.
+fn render_card(manifest: &Value, look: &Look) -> String {
+    let result = crate::render::parse_result(json!({"metrics": manifest["metrics"], "rows": manifest["rows"]}));
+    model_card(manifest, &result, look)
+}
+
 fn check(text: &str, expected: &str, width: usize) {
     assert_eq!(text, expected, "\n{text}");
     assert!(text.lines().all(|line| line.chars().count() <= width));
@@ -25,17 +31,17 @@ fn check(text: &str, expected: &str, width: usize) {
 
 #[test]
 fn cards_at_two_widths() {
-    check(&model_card(&manifest(), &Look::terminal(80)), include_str!("texts/card_80.txt"), 80);
+    check(&render_card(&manifest(), &Look::terminal(80)), include_str!("texts/card_80.txt"), 80);
     let mut manifest = manifest();
     manifest["standard_errors"] = json!({"night": 0.01, "device_score": 0.2});
-    check(&model_card(&manifest, &Look::plain(60)), include_str!("texts/card_60.txt"), 60);
+    check(&render_card(&manifest, &Look::plain(60)), include_str!("texts/card_60.txt"), 60);
 }
 
 #[test]
 fn parameters_read_as_they_are_written() {
     let parameters = json!({"early_stopping": {"rounds": 30}, "interactions": [["a", "b c"], ["d"]], "monotone": {"age": 1},
         "class_weight": {"0": 1, "1": 2.5}, "objective": "binary", "constant": "true"});
-    let card = model_card(&json!({"name": "m", "version": 1, "parameters": parameters}), &Look::plain(200));
+    let card = render_card(&json!({"name": "m", "version": 1, "parameters": parameters}), &Look::plain(200));
     let expected = "class_weight: {\"0\": 1, \"1\": 2.5}, constant: \"true\", early_stopping: {rounds: 30}, \
                     interactions: [[a, \"b c\"], [d]], monotone: {age: 1}, objective: binary";
     assert!(card.lines().any(|line| line.trim_start().starts_with("params ") && line.ends_with(expected)), "{card}");
@@ -44,7 +50,7 @@ fn parameters_read_as_they_are_written() {
 #[test]
 fn only_the_largest_coefficients_are_shown() {
     let many: serde_json::Map<String, Value> = (0..1_030).map(|i| (format!("merchant={i}"), json!(f64::from(i)))).collect();
-    let card = model_card(&json!({"name": "m", "version": 1, "coefficients": many}), &Look::plain(80));
+    let card = render_card(&json!({"name": "m", "version": 1, "coefficients": many}), &Look::plain(80));
     assert!(card.contains("merchant=1029") && !card.contains("merchant=1004\n"), "{card}");
     assert!(card.ends_with("  and 1,005 smaller ones: -o json shows all\n"), "{card}");
 }

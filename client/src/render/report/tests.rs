@@ -1,8 +1,9 @@
 //! Exact texts of results at several widths.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
+use crate::render::parse_result;
 
 fn result() -> Value {
     json!({
@@ -44,9 +45,9 @@ fn check(text: &str, expected: &str, width: usize) {
 
 #[test]
 fn results_at_three_widths() {
-    check(&job_result(&result(), &Look::terminal(60)), include_str!("texts/terminal_60.txt"), 60);
-    check(&job_result(&result(), &Look::terminal(80)), include_str!("texts/terminal_80.txt"), 80);
-    check(&job_result(&result(), &Look::plain(120)), include_str!("texts/plain_120.txt"), 120);
+    check(&job_result(&parse_result(result()), &Look::terminal(60)), include_str!("texts/terminal_60.txt"), 60);
+    check(&job_result(&parse_result(result()), &Look::terminal(80)), include_str!("texts/terminal_80.txt"), 80);
+    check(&job_result(&parse_result(result()), &Look::plain(120)), include_str!("texts/plain_120.txt"), 120);
 }
 
 #[test]
@@ -62,7 +63,7 @@ fn a_broken_limit_says_that_nothing_was_published() {
     for key in ["checks", "phases", "work", "warnings", "training", "metrics", "undefined"] {
         result[key] = json!(null);
     }
-    check(&job_result(&result, &Look::plain(80)), include_str!("texts/broken_limit.txt"), 80);
+    check(&job_result(&parse_result(result), &Look::plain(80)), include_str!("texts/broken_limit.txt"), 80);
 }
 
 #[test]
@@ -72,12 +73,10 @@ fn a_prediction_shows_what_it_wrote() {
         "model": {"reference": "card-fraud@3", "sha256": "9f86d081884c7d65"}, "outputs": ["/data/scored"], "phases": [],
         "warnings": []
     });
-    check(&job_result(&result, &Look::plain(80)), include_str!("texts/prediction.txt"), 80);
+    check(&job_result(&parse_result(result), &Look::plain(80)), include_str!("texts/prediction.txt"), 80);
 }
 
 #[test]
-fn an_empty_or_odd_object_is_no_failure() {
-    assert_eq!(job_result(&json!({}), &Look::plain(80)), "job, unknown\n");
-    let odd = json!({"state": 7, "metrics": [1], "limits": {"a": 1}, "model": null, "phases": [{"name": 1}], "work": [{}]});
-    assert!(job_result(&odd, &Look::plain(80)).starts_with("job, unknown\n"));
+fn an_empty_result_has_only_a_headline() {
+    assert_eq!(job_result(&JobResult::default(), &Look::plain(80)), "job, unknown\n");
 }

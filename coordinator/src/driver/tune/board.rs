@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
 use sheaf_job::{Job, Tune};
 use sheaf_learn::search::{Search, Trial};
 use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::job_result::{TrialResult, TrialState, TuningSummary};
 
 use super::Tuned;
 use super::batches::Outcome;
@@ -87,23 +87,38 @@ impl<'a> Board<'a> {
             let (trial, entry, folds) = (&trials[*number], &self.entries[number], self.folds(*number).summary());
             let far = self.short_of(*number, trial);
             let state = if entry.error.is_some() {
-                "failed"
+                TrialState::Failed
             } else if far.is_some() {
-                "stopped"
+                TrialState::Stopped
             } else {
-                "done"
+                TrialState::Done
             };
-            json!({
-                "rank": rank + 1, "trial": number + 1, "state": state, "after": far, "error": entry.error,
-                "learner": trial.candidate.learner, "algorithm": self.tune.learners[trial.candidate.learner].algorithm,
-                "settings": trial.candidate.settings, "metrics": folds["metrics"], "iterations": folds["iterations"], "seconds": entry.seconds,
-            })
+            TrialResult {
+                rank: rank + 1,
+                trial: number + 1,
+                state,
+                after: far,
+                error: entry.error.clone(),
+                learner: trial.candidate.learner,
+                algorithm: self.tune.learners[trial.candidate.learner].algorithm.clone(),
+                settings: trial.candidate.settings.clone(),
+                metrics: folds.metrics,
+                iterations: folds.iterations,
+                seconds: entry.seconds,
+            }
         };
         let Tune { search, metric, maximize, budget_s, .. } = self.tune;
-        let told = json!({
-            "search": search, "metric": metric, "maximize": maximize, "folds": self.job.folds(), "refit": self.job.refits(),
-            "reproducible": budget_s.is_none(), "best": best + 1, "trials": ranking.iter().enumerate().map(of).collect::<Value>(),
-        });
+        let told = TuningSummary {
+            search: *search,
+            metric: metric.clone(),
+            maximize: *maximize,
+            folds: self.job.folds(),
+            refit: self.job.refits(),
+            reproducible: budget_s.is_none(),
+            out_of_time: false,
+            best: best + 1,
+            trials: ranking.iter().enumerate().map(of).collect(),
+        };
         Ok(Tuned { winner: trials[best].candidate.clone(), folds: self.folds(best), told })
     }
 

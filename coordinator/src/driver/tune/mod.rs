@@ -6,7 +6,7 @@ mod board;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::target::TargetSpec;
 use sheaf_job::{FOLDS, Job, Tune};
@@ -15,6 +15,7 @@ use sheaf_learn::shard::Segment;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
 use sheaf_records::documents::join;
 use sheaf_records::fault::Fault;
+use sheaf_records::job_result::TuningSummary;
 use sheaf_records::retry;
 
 use self::batches::{Batches, Bench};
@@ -31,7 +32,7 @@ pub struct Tuned {
     /// What the winner came to.
     pub folds: Folds,
     /// What the result says of the search.
-    pub told: Value,
+    pub told: TuningSummary,
 }
 
 /// Searches, if the job does; `target` is as it was found over all rows.
@@ -57,7 +58,7 @@ pub async fn run(driver: &mut Driver, job: &Job, rows: &Rows<'_>, target: Option
         batches.run(&bench, &trials, &round, take).await?;
     }
     let mut tuned = board.result(&search)?;
-    tuned.told["out_of_time"] = json!(!had_time);
+    tuned.told.out_of_time = !had_time;
     if tune.budget_s.is_some() {
         driver.warn("the search had a budget in time: on a faster or slower cluster it tries other trials, and another may win");
     }

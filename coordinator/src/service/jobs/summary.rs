@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde_json::Value;
+use serde_json::json;
 use sheaf_cluster::durable::{JobRecord, JobState, Outcome};
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_proto::v1;
+use sheaf_records::job_result::JobResult;
 use tonic::Status;
 
 pub use super::find::name as state_name;
@@ -108,11 +109,8 @@ fn phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
 }
 
 /// A job's result as it is told: with the place of the model, for whoever goes on with it.
-pub fn told(context: &Context, mut result: Value) -> String {
-    if let Some(result) = result.as_object_mut() {
-        result.insert("store".to_owned(), context.base.clone().into());
-    }
-    result.to_string()
+pub fn told(context: &Context, result: JobResult) -> String {
+    json!(JobResult { store: Some(context.base.clone()), ..result }).to_string()
 }
 
 /// The result object of a job as JSON; empty if there is none.

@@ -1,7 +1,7 @@
 //! Where the time of a job went, stage by stage, as the event loop knows it: of jobs under way, and of those that
 //! ended lately.
 
-use serde_json::Value;
+use serde_json::json;
 use sheaf_cluster::id::JobId;
 use sheaf_proto::v1;
 use tokio::sync::oneshot;
@@ -19,7 +19,7 @@ pub async fn fill(context: &Context, job: &JobId, summary: &mut v1::JobSummary) 
     let accounts = accounts.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
     summary.times = accounts.iter().flat_map(|(phase, account)| splits(phase, account)).collect();
     if !accounts.is_empty() {
-        summary.work = Value::from(work(&accounts)).to_string();
+        summary.work = json!(work(&accounts)).to_string();
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ mod xgboost;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use sheaf_dataflow::pipeline::Pipeline;
 use sheaf_dataflow::score::IMPORT_STEP;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
@@ -34,6 +34,7 @@ use self::columns::{Column, Lowered};
 pub use self::probes::ProbeValues;
 use crate::artifact::Artifact;
 use crate::fault::Fault;
+use crate::job_result::JobResult;
 use crate::registry::Record;
 
 /// The one table of a model that was trained elsewhere.
@@ -237,7 +238,7 @@ impl Imported {
             data_fingerprint: String::new(),
             numeric_version: self.artifact.numeric_version,
             code_version: env!("CARGO_PKG_VERSION").to_owned(),
-            result: json!({"task": model.task(), "warnings": self.notes}),
+            result: JobResult { task: Some(model.task()), warnings: Some(self.notes.clone()), ..JobResult::default() },
             intercept: intercept.flatten(),
             coefficients,
             importances: model.kind().importances(&pipeline.schema),

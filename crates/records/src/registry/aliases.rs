@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Registry, RegistryError};
+use crate::versioned::VersionedRecord;
 
 /// Changes among which a job that goes on after a crash looks for its own.
 const RECENT: u32 = 16;
@@ -46,7 +47,7 @@ pub struct Change {
 struct Aliases {
     /// No alias can have this name; files of before have aliases alone.
     #[serde(rename = "@change", default)]
-    change: Option<Change>,
+    change: Option<VersionedRecord<Change>>,
     #[serde(flatten)]
     all: BTreeMap<String, u32>,
 }
@@ -77,13 +78,13 @@ impl Registry {
             if reason.instead_of.is_some_and(|expected| expected != before) {
                 return Ok(false);
             }
-            let change = Some(Change {
+            let change = Some(VersionedRecord::new(Change {
                 alias: alias.to_owned(),
                 version,
                 before,
                 at: crate::written_time(crate::now_ns()),
                 reason: reason.clone(),
-            });
+            }));
             if self.shelf.create(&file(name, number + 1), &Aliases { change, all }).await? {
                 return Ok(true);
             }
@@ -103,7 +104,7 @@ impl Registry {
     async fn changes(&self, name: &str, after: u32, last: u32) -> Result<Vec<Change>, RegistryError> {
         let mut changes = Vec::new();
         for number in after + 1..=last {
-            changes.extend(self.aliases_at(name, number).await?.change);
+            changes.extend(self.aliases_at(name, number).await?.change.map(|change| change.record));
         }
         Ok(changes)
     }
@@ -113,7 +114,10 @@ impl Registry {
     }
 
     async fn aliases_at(&self, name: &str, number: u32) -> Result<Aliases, RegistryError> {
-        Ok(self.shelf.read(&file(name, number)).await?.unwrap_or_default())
+        // The first release's file has no version, and any of its keys may be an alias.
+        let file = file(name, number);
+        let aliases = if number == 0 { self.shelf.read(&file).await? } else { self.shelf.read_versioned(&file).await? };
+        Ok(aliases.unwrap_or_default())
     }
 }
 

@@ -1,0 +1,275 @@
+//! Generates the JSON Schema of the job result. It is compiled for tests only.
+//!
+//! `result_structs!` describes the structs of this module. This file describes the types that they contain. The
+//! patterns below are exhaustive, so a new field or variant of such a type is a compile error until it is listed here.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+use sheaf_dataflow::checks::CheckOutcome;
+use sheaf_job::{Param, Severity};
+use sheaf_learn::decision::calibration::Calibration;
+use sheaf_learn::explain::dependence::Dependence;
+use sheaf_learn::metrics::{ClassMetrics, Confusion, Curve};
+use sheaf_learn::model::Task;
+use sheaf_learn::search::Method;
+use sheaf_learn::shard::Segment;
+use sheaf_learn::statistics::examples::ExamplesOutput;
+use sheaf_learn::statistics::vocabulary::VocabularyValue;
+use sheaf_learn::target_transform::TargetTransform;
+
+use super::{JobResult, NullableField, RankingCriterion, ResultState, TrialState};
+use crate::observation::{Observation, Verdict};
+
+/// The schemas under `$defs`, by name.
+pub(super) type SchemaDefinitions = Map<String, Value>;
+
+/// A type whose JSON form has a schema.
+pub(super) trait JsonSchema {
+    /// Returns the schema, and adds the objects that it refers to to `definitions`.
+    fn describe(definitions: &mut SchemaDefinitions) -> Value;
+}
+
+/// One property of an object.
+pub(super) struct FieldSchema {
+    pub key: &'static str,
+    pub description: &'static str,
+    pub is_required: bool,
+    pub schema: Value,
+}
+
+/// Returns the complete schema document.
+pub(super) fn generate_schema() -> Value {
+    let mut definitions = SchemaDefinitions::new();
+    let mut root = JobResult::describe(&mut definitions);
+    root["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
+    root["title"] = json!("Sheaf job result");
+    root["$defs"] = definitions.into();
+    root
+}
+
+/// Adds an object to `definitions` and returns a reference to it. Other keys are allowed, since releases add keys.
+pub(super) fn define_object(
+    definitions: &mut SchemaDefinitions,
+    name: &str,
+    description: &str,
+    fields: Vec<FieldSchema>,
+) -> Value {
+    let required: Vec<&str> = fields.iter().filter(|field| field.is_required).map(|field| field.key).collect();
+    let mut properties = Map::new();
+    for FieldSchema { key, description, mut schema, .. } in fields {
+        schema["description"] = json!(description.trim());
+        properties.insert(key.to_owned(), schema);
+    }
+    let object = json!({"type": "object", "description": description.trim(), "properties": properties, "required": required});
+    definitions.insert(name.to_owned(), object);
+    json!({"$ref": format!("#/$defs/{name}")})
+}
+
+/// Returns the schema of the field that `_accessor` selects, so that its type is inferred.
+fn describe_field<S, T: JsonSchema>(_accessor: fn(&S) -> &T, definitions: &mut SchemaDefinitions) -> Value {
+    T::describe(definitions)
+}
+
+/// Describes a type by an expression.
+macro_rules! describe_as {
+    ($($name:ty => $schema:expr;)+) => {$(
+        impl JsonSchema for $name {
+            fn describe(_: &mut SchemaDefinitions) -> Value {
+                $schema
+            }
+        }
+    )+};
+}
+
+/// Describes an enum of unit variants as a set of strings.
+macro_rules! describe_enum {
+    ($name:ident: $($variant:ident),+) => {
+        impl JsonSchema for $name {
+            fn describe(_: &mut SchemaDefinitions) -> Value {
+                let _exhaustive = |($($name::$variant)|+): $name| ();
+                json!({"enum": [$($name::$variant),+]})
+            }
+        }
+    };
+}
+
+/// Describes a struct that is declared elsewhere, under a name of the schema's own.
+macro_rules! describe_struct {
+    ($name:ident as $title:literal, $doc:literal, optional $optional:expr, { $($field:ident: $field_doc:literal,)+ }) => {
+        impl JsonSchema for $name {
+            fn describe(definitions: &mut SchemaDefinitions) -> Value {
+                let _exhaustive = |value: $name| $name { $($field: value.$field),+ };
+                let optional: &[&str] = &$optional;
+                let fields = vec![$(FieldSchema {
+                    key: stringify!($field),
+                    description: $field_doc,
+                    is_required: !optional.contains(&stringify!($field)),
+                    schema: describe_field(|value: &$name| &value.$field, definitions),
+                }),+];
+                define_object(definitions, $title, $doc, fields)
+            }
+        }
+    };
+}
+
+/// Returns the schema of an enum variant with data: an object whose only key is the variant's name.
+fn describe_variant(name: &str, content: Value) -> Value {
+    json!({"type": "object", "properties": {name: content}, "required": [name], "additionalProperties": false})
+}
+
+describe_as! {
+    bool => json!({"type": "boolean"});
+    u32 => json!({"type": "integer", "minimum": 0});
+    u64 => json!({"type": "integer", "minimum": 0});
+    usize => json!({"type": "integer", "minimum": 0});
+    f64 => json!({"type": "number"});
+    String => json!({"type": "string"});
+    Value => json!({});
+    VocabularyValue => json!({"oneOf": [{"type": "string"}, describe_variant("hex", json!({"type": "string"}))]});
+}
+
+impl<T: JsonSchema> JsonSchema for Option<T> {
+    fn describe(definitions: &mut SchemaDefinitions) -> Value {
+        let mut schema = T::describe(definitions);
+        if !schema["type"].is_string() {
+            return json!({"anyOf": [schema, {"type": "null"}]});
+        }
+        schema["type"] = json!([schema["type"], "null"]);
+        schema
+    }
+}
+
+impl<T: JsonSchema> JsonSchema for NullableField<T> {
+    fn describe(definitions: &mut SchemaDefinitions) -> Value {
+        Option::<T>::describe(definitions)
+    }
+}
+
+impl<T: JsonSchema> JsonSchema for Vec<T> {
+    fn describe(definitions: &mut SchemaDefinitions) -> Value {
+        json!({"type": "array", "items": T::describe(definitions)})
+    }
+}
+
+impl<T: JsonSchema, const N: usize> JsonSchema for [T; N] {
+    fn describe(definitions: &mut SchemaDefinitions) -> Value {
+        json!({"type": "array", "items": T::describe(definitions), "minItems": N, "maxItems": N})
+    }
+}
+
+impl<A: JsonSchema, B: JsonSchema> JsonSchema for (A, B) {
+    fn describe(definitions: &mut SchemaDefinitions) -> Value {
+        let items = [A::describe(definitions), B::describe(definitions)];
+        json!({"type": "array", "prefixItems": items, "minItems": 2, "maxItems": 2})
+    }
+}
+
+impl<T: JsonSchema> JsonSchema for BTreeMap<String, T> {
+    fn describe(definitions: &mut SchemaDefinitions) -> Value {
+        json!({"type": "object", "additionalProperties": T::describe(definitions)})
+    }
+}
+
+impl JsonSchema for Param {
+    fn describe(_: &mut SchemaDefinitions) -> Value {
+        let _exhaustive = |(Param::Bool(_)
+                           | Param::Int(_)
+                           | Param::Float(_)
+                           | Param::Date(_)
+                           | Param::Timestamp(_)
+                           | Param::Text(_)): Param| ();
+        let kinds = [
+            ("bool", "boolean"),
+            ("int", "integer"),
+            ("float", "number"),
+            ("date", "string"),
+            ("timestamp", "string"),
+            ("text", "string"),
+        ];
+        let variants = kinds.map(|(name, kind)| describe_variant(name, json!({"type": kind})));
+        json!({"oneOf": variants})
+    }
+}
+
+impl JsonSchema for Calibration {
+    fn describe(definitions: &mut SchemaDefinitions) -> Value {
+        let _exhaustive = |(Calibration::Isotonic(_) | Calibration::Platt { .. }): Calibration| ();
+        let isotonic = Vec::<(f64, f64)>::describe(definitions);
+        let number = f64::describe(definitions);
+        let platt =
+            json!({"type": "object", "properties": {"slope": number, "intercept": number}, "required": ["slope", "intercept"]});
+        json!({"oneOf": [describe_variant("isotonic", isotonic), describe_variant("platt", platt)]})
+    }
+}
+
+describe_enum!(Method: Grid, Random, Tpe, Halving);
+describe_enum!(RankingCriterion: Gain, Coefficient);
+describe_enum!(ResultState: Succeeded, Failed);
+describe_enum!(Segment: Train, Validation, Test);
+describe_enum!(Severity: Fail, Warn);
+describe_enum!(TargetTransform: Log, Log1p, Sqrt);
+describe_enum!(Task: Regression, Binary, Multiclass, Ranking, Anomaly, Cluster);
+describe_enum!(TrialState: Done, Stopped, Failed);
+
+describe_struct!(CheckOutcome as "CheckResult", "The outcome of one data check.", optional ["examples"], {
+    name: "The check's name.",
+    severity: "Whether a failure stops the job or only warns.",
+    passed: "Whether the check passed.",
+    violations: "The number of violations.",
+    rows: "The number of rows that were checked.",
+    message: "The outcome in words.",
+    examples: "The first rows that violate the check.",
+});
+
+describe_struct!(ExamplesOutput as "ExampleRows", "Example rows, with their values as strings.", optional [], {
+    columns: "The column names.",
+    rows: "The values of each row. A value that is not UTF-8 is given in hexadecimal.",
+});
+
+describe_struct!(ClassMetrics as "ClassMetrics", "The metrics of one class.", optional [], {
+    class: "The class's name.",
+    precision: "The precision. It is null if the class is never predicted.",
+    recall: "The recall. It is null if no row has the class.",
+    f1: "The harmonic mean of precision and recall.",
+    support: "The total weight of the class's rows.",
+});
+
+describe_struct!(Confusion as "ConfusionMatrix", "A confusion matrix.", optional [], {
+    classes: "The class names, in the order of the rows and columns.",
+    counts: "The total row weights, with a row for each true class and a column for each predicted class.",
+});
+
+describe_struct!(Curve as "EvaluationCurve", "The points from which evaluation charts are drawn.", optional ["scores", "rows"], {
+    scores: "For a binary classifier: the score, positive weight and negative weight of each bin, highest score first.",
+    rows: "For a regression: the predicted and actual values of sampled rows.",
+});
+
+describe_struct!(Dependence as "PartialDependence", "The partial dependence of the predictions on one feature.", optional [], {
+    feature: "The feature's name.",
+    values: "The numbers or categories that the feature was set to.",
+    means: "For each model output, the mean prediction at each value.",
+});
+
+describe_struct!(Observation as "MonitoringObservation", "Drift and quality metrics of a batch of scored rows.", optional [], {
+    id: "The observation's unique id, which is the job's id if there is a job.",
+    model: "The model, as `NAME@VERSION`.",
+    at: "The time of the observation, in RFC 3339 format.",
+    source: "The command that scored the rows: `monitor`, `predict` or `serve`.",
+    rows: "The number of rows that were scored.",
+    figures: "The metrics by subject and name. A subject is a column, a slice or `(labelled)`.",
+    limits: "The limits that were evaluated.",
+    notes: "The reasons why other limits were not evaluated.",
+    standing: "The active violations, each with the time at which it began.",
+    raised: "The violations that began with this observation.",
+    cleared: "The violations that ended with this observation.",
+});
+
+describe_struct!(Verdict as "MonitoringLimitResult", "The outcome of one monitoring limit.", optional [], {
+    name: "The subject and metric, such as `amount.psi`.",
+    value: "The metric's value. It is null if the column has no values.",
+    min: "The smallest allowed value.",
+    max: "The largest allowed value.",
+    p_value: "For a drift metric, an upper bound on the probability of such a distance without drift.",
+    passed: "Whether the value is within its bounds, or exceeds them only as far as chance explains.",
+});

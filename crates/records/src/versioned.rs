@@ -1,0 +1,116 @@
+//! Format versions of registry entries, alias changes and monitoring observations.
+//!
+//! Each of these files has a `format_version` key, and a file without one has version 1. The version belongs to the
+//! stored file only, so it does not appear in `-o json` output.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::fault::Fault;
+use crate::shelf::Shelf;
+
+/// The version that this release writes, and the newest that it reads. Increase it when an older release would misread
+/// a file; adding an optional key does not require that.
+pub const RECORD_FORMAT_VERSION: u32 = 1;
+
+/// A record as it is stored, with the format version beside its own keys.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VersionedRecord<T> {
+    #[serde(default)]
+    format_version: Option<u32>,
+    #[serde(flatten)]
+    pub record: T,
+}
+
+impl<T> VersionedRecord<T> {
+    /// Labels a record with the current format version.
+    pub fn new(record: T) -> Self {
+        Self { format_version: Some(RECORD_FORMAT_VERSION), record }
+    }
+}
+
+/// The part of a file that is read first. It must parse whatever else a newer format changes.
+#[derive(Deserialize)]
+struct VersionHeader {
+    format_version: Option<u32>,
+    /// An alias file keeps its version under this key, because older releases take every other key for an alias.
+    #[serde(rename = "@change")]
+    change: Option<Box<VersionHeader>>,
+}
+
+impl Shelf {
+    /// Reads a versioned file. Returns `None` if it does not exist.
+    ///
+    /// # Errors
+    /// The store fails, the file is malformed, or it has a newer format than this release reads.
+    pub(crate) async fn read_versioned<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Fault> {
+        let Some(bytes) = self.bytes(name).await? else { return Ok(None) };
+        parse_versioned(&bytes).map(Some).map_err(|reason| Fault::internal(format!("read {}: {reason}", self.location(name))))
+    }
+}
+
+fn parse_versioned<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let header: VersionHeader = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+    let version = header.change.map_or(header.format_version, |change| change.format_version).unwrap_or(1);
+    if version > RECORD_FORMAT_VERSION {
+        return Err(format!(
+            "the file has format version {version}, but this release of Sheaf reads versions up to {RECORD_FORMAT_VERSION}; \
+             upgrade Sheaf"
+        ));
+    }
+    serde_json::from_slice(bytes).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use serde_json::{Value, json};
+    use sheaf_dataflow::stores::{StoreOptions, Stores};
+
+    use crate::observation::{History, Observation};
+    use crate::registry::{Reason, Record, Registry};
+
+    /// Reads everything that the test below stores.
+    async fn read_all(registry: &Registry) -> Result<(), String> {
+        let record = registry.resolve("m@production").await.map_err(|error| error.to_string())?;
+        let observations = History::of(registry.shelf(), "m").newest(1).await.map_err(|error| error.to_string())?;
+        assert_eq!((record.version, observations.len()), (Some(1), 1));
+        assert_eq!(registry.aliases("m").await.unwrap().len(), 1, "the format version is not an alias");
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_missing_version_means_one_and_a_newer_version_is_rejected() {
+        let folder = tempfile::tempdir().unwrap();
+        let stores = Stores::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() });
+        let registry = Registry::new(stores.unwrap(), folder.path().to_str().unwrap());
+        let record: Record = serde_json::from_value(json!({
+            "sha256": "s", "artifact": "a", "job_id": "j", "created": "now", "job": {"version": 1, "name": "m", "tables": []},
+            "data_fingerprint": "d", "numeric_version": 1, "code_version": "0", "result": {},
+        }))
+        .unwrap();
+        registry.publish("m", record).await.unwrap();
+        registry.set_alias("m", "production", 1, &Reason::default()).await.unwrap();
+        History::of(registry.shelf(), "m").add(Observation::default()).await.unwrap();
+        read_all(&registry).await.unwrap();
+
+        for (file, pointer) in
+            [("models/m/000001.json", ""), ("models/m/aliases-000001.json", "/@change"), ("monitor/m/000000001.json", "")]
+        {
+            let path = folder.path().join(file);
+            let mut stored: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+            let version = stored.pointer_mut(pointer).unwrap().as_object_mut().unwrap().remove("format_version");
+            assert_eq!(version, Some(json!(1)), "{file}");
+
+            // The version is reported even if the rest of a newer file cannot be parsed.
+            let mut newer = stored.clone();
+            *newer.pointer_mut(pointer).unwrap() = json!({"format_version": 2});
+            std::fs::write(&path, newer.to_string()).unwrap();
+            let error = read_all(&registry).await.unwrap_err();
+            assert!(error.contains(file) && error.contains("format version 2") && error.contains("upgrade"), "{error}");
+
+            std::fs::write(&path, stored.to_string()).unwrap();
+            read_all(&registry).await.unwrap();
+        }
+    }
+}
