@@ -4,6 +4,7 @@ mod at_work;
 mod cluster;
 mod jobs;
 mod models;
+pub mod pki;
 mod predict;
 mod rows;
 mod triggers;
@@ -13,12 +14,11 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use sheaf_job::file::parse_duration as duration;
+use sheaf_learn::number_format;
 use sheaf_records::exit::Exit;
 use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::telemetry::LogFormat;
 
-use crate::command::pki::PkiCommand;
-use crate::render::format;
 pub use at_work::{AlertArgs, CleanArgs, KeepArgs, MonitorArgs, ServeArgs, StoreCommand};
 pub use cluster::{
     AskArgs, ClusterCommand, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, DrainArgs, ProofArgs, StartArgs,
@@ -30,6 +30,7 @@ pub use jobs::{
 pub use models::{
     AliasArgs, CardArgs, CompareArgs, ExportArgs, ImportArgs, ListArgs, ModelsCommand, PublishArgs, ReproduceArgs, ShowArgs,
 };
+use pki::PkiCommand;
 pub use predict::PredictArgs;
 pub use rows::{AfterArgs, DataCommand, DataSchemaArgs, HeadArgs, LookArgs, ProfileArgs, RowFormat, SqlArgs, Stage, TextArgs};
 pub use triggers::{AddTriggerArgs, TriggerArgs, TriggersCommand};
@@ -478,7 +479,7 @@ fn dataset_names() -> clap::builder::PossibleValuesParser {
 
 /// `examples`, then the usual size of each dataset.
 fn datasets(examples: &str) -> String {
-    let line = |d: &sheaf_demo_data::Dataset| format!("\n  {:<16} {:>9} {}", d.name, format::count(d.rows), d.counts);
+    let line = |d: &sheaf_demo_data::Dataset| format!("\n  {:<16} {:>9} {}", d.name, number_format::count(d.rows), d.counts);
     let sizes: String = sheaf_demo_data::DATASETS.iter().map(line).collect();
     format!("Usual sizes:{sizes}\n\n{examples}")
 }

@@ -10,6 +10,7 @@ use sheaf_runtime::connect::{ConnectError, JoinError, ListenError};
 use sheaf_runtime::pki::PkiError;
 use sheaf_runtime::tls::TlsError;
 use sheaf_worker::WorkerError;
+use tonic::Status;
 
 /// A failed command.
 #[derive(Debug)]
@@ -111,7 +112,7 @@ impl From<tonic::Status> for Failure {
             tonic::Code::NotFound => Exit::NotFound,
             tonic::Code::Unauthenticated | tonic::Code::PermissionDenied => Exit::Denied,
             tonic::Code::InvalidArgument | tonic::Code::AlreadyExists | tonic::Code::FailedPrecondition => Exit::Usage,
-            _ if crate::watch::is_transient(&status) => Exit::Unreachable,
+            _ if is_transient(&status) => Exit::Unreachable,
             _ => Exit::Failed,
         };
         let message = match exit {
@@ -129,4 +130,12 @@ pub fn exit_of(kind: Kind) -> Exit {
         Kind::Data | Kind::Internal | Kind::Deadline => Exit::Failed,
         Kind::Limit => Exit::Limit,
     }
+}
+
+/// Whether the same call may work on another connection.
+pub fn is_transient(status: &Status) -> bool {
+    use tonic::Code;
+    // What the transport itself says has a source; what a service says has none.
+    let broken = std::error::Error::source(status).is_some();
+    status.code() == Code::Unavailable || (broken && matches!(status.code(), Code::Unknown | Code::Cancelled | Code::Internal))
 }

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::connect::{Place, connect};
 use crate::embedded::Client;
-use crate::failure::Failure;
+use crate::failure::{Failure, is_transient};
 use crate::render::{Phase, Progress};
 
 /// Time for which a watcher looks for a coordinator that went away.
@@ -82,14 +82,6 @@ pub async fn reconnect(place: &Place, lost: &str) -> Result<Client, Failure> {
             Err(_) => pause = (pause * 2).min(LONGEST_PAUSE),
         }
     }
-}
-
-/// Whether the same call may work on another connection.
-pub fn is_transient(status: &Status) -> bool {
-    use tonic::Code;
-    // What the transport itself says has a source; what a service says has none.
-    let broken = std::error::Error::source(status).is_some();
-    status.code() == Code::Unavailable || (broken && matches!(status.code(), Code::Unknown | Code::Cancelled | Code::Internal))
 }
 
 /// Takes events from one connection; gives the end if it came. Looks now and then why the job waits.

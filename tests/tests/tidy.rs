@@ -36,9 +36,8 @@ const MODULES_IN_CYCLES: &[(&str, usize)] = &[
     ("dataflow", 2),
     // The state that all stages share includes the exchange between workers, which runs parts of a stage.
     ("worker", 7),
-    ("records", 7),
+    // The shared context holds the handles of the services that use it.
     ("coordinator", 11),
-    ("client", 11),
 ];
 
 /// The maximum length of a source file.

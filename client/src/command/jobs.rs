@@ -16,11 +16,11 @@ use super::{print, print_json, print_raw, within};
 use crate::cli::{CancelArgs, Format, JobsListArgs, LogsArgs, ReportArgs, ShowJobArgs};
 use crate::connect::{connect, place};
 use crate::embedded::Client;
-use crate::failure::Failure;
+use crate::failure::{Failure, is_transient};
 use crate::render::jobs::{job_card, job_table, log_line};
 use crate::render::queries::{question_card, question_json, question_table, stages_json};
 use crate::render::{Look, Progress};
-use crate::watch::{follow, interrupted, is_transient, reconnect};
+use crate::watch::{follow, interrupted, reconnect};
 
 /// Lines remembered so that none is printed twice; the coordinator keeps fewer.
 const REMEMBERED: usize = 20_000;

@@ -22,9 +22,9 @@ use super::{print, print_json, print_warning, setup};
 use crate::cli::{RowFormat, SqlArgs, TextArgs};
 use crate::connect::{connect_to_ask, place};
 use crate::embedded::{Embedded, QueryClient};
-use crate::failure::Failure;
+use crate::failure::{Failure, is_transient};
 use crate::render::{Align, Look, Phase, Progress, format, table as table_of};
-use crate::watch::{interrupted, is_transient};
+use crate::watch::interrupted;
 
 /// Rows of a table for people, unless more are asked for.
 const TABLE_ROWS: u64 = 1_000;

@@ -16,10 +16,10 @@ use super::{print, print_json, print_result, setup, within};
 use crate::cli::{Format, RetryArgs, SubmitArgs, WatchArgs};
 use crate::connect::{Place, connect, place};
 use crate::embedded::Client;
-use crate::failure::Failure;
+use crate::failure::{Failure, is_transient};
 use crate::render::Progress;
 use crate::render::jobs::estimate_text;
-use crate::watch::{Ended, follow, interrupted, is_transient};
+use crate::watch::{Ended, follow, interrupted};
 
 /// Time for which a submit is tried again when the connection breaks under it.
 const PATIENCE: Duration = Duration::from_secs(30);

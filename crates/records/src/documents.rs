@@ -12,6 +12,7 @@ use sheaf_dataflow::stores::Stores;
 use crate::canonical::hash_bytes;
 use crate::fault::Fault;
 use crate::shelf::Shelf;
+pub use crate::shelf::join;
 use crate::{needs, retry};
 
 /// Documents kept in memory, and the size of the largest such.
@@ -24,11 +25,6 @@ pub struct Documents {
     stores: Stores,
     base: String,
     seen: Arc<Mutex<BTreeMap<String, Bytes>>>,
-}
-
-/// Joins a base location and a relative one.
-pub fn join(base: &str, relative: &str) -> String {
-    format!("{}/{relative}", base.trim_end_matches('/'))
 }
 
 /// The bytes in a range, as far as there are any.

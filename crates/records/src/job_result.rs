@@ -38,7 +38,7 @@ pub use self::nullable::NullableField;
 pub use self::timing::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
 pub use self::tuning::{CrossValidation, FoldMetric, TrialResult, TrialState, TuningSummary};
 use crate::observation::Observation;
-use crate::order::Predict;
+use crate::predict_request::Predict;
 
 /// The key in [`JobResult::rows`] for the rows that the job's query produced.
 pub const PREPARED_ROWS: &str = "prepared";

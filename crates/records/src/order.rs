@@ -4,9 +4,10 @@
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::pipeline::Pipeline;
 use sheaf_dataflow::score::{pipeline_features, set_input};
-use sheaf_job::{Details, Evaluate, Format, Job, JobError, LabelUse, Mode, Param, PredictSection, Roles, Table, Write};
+use sheaf_job::{Evaluate, Job, JobError, LabelUse, Mode, Param, PredictSection, Roles, Table, Write};
 
-use crate::output::Target;
+pub use crate::predict_request::Predict;
+pub use crate::registry::ModelId;
 use crate::registry::Record;
 
 /// An order to the cluster.
@@ -20,87 +21,6 @@ pub enum Order {
     },
     /// Scores rows with a model.
     Predict(Predict),
-}
-
-/// Scores rows with a model and writes them to Parquet.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Predict {
-    /// The model's own tables (some replaced), prepare, params and roles; nothing trains.
-    pub job: Job,
-    /// Content hash of the model.
-    pub model: String,
-    /// Hash of its artifact document.
-    pub artifact: String,
-    /// How the user named it.
-    pub reference: String,
-    /// Folder to write, here or in an object store.
-    pub to: String,
-    /// What becomes of rows that are there.
-    #[serde(default, skip_serializing_if = "Mode::is_default")]
-    pub mode: Mode,
-    /// What the folder becomes that is not there yet; absent: one of Parquet files.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format: Option<Format>,
-    /// Prepared columns carried along beside the key.
-    pub keep: Vec<String>,
-    /// Who may replace the folder, where it is not whoever scores with the same model.
-    #[serde(default)]
-    pub writer: Option<String>,
-    /// What is written beside the predictions.
-    #[serde(default)]
-    pub details: Details,
-    /// The model by a reference that does not move, if the rows are watched by the job's `monitor`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watched: Option<String>,
-}
-
-impl Predict {
-    /// Who may replace the folder.
-    pub fn writer(&self) -> String {
-        let of_model = || format!("predict {}", self.reference.split('@').next().unwrap_or(&self.reference));
-        self.writer.clone().unwrap_or_else(of_model)
-    }
-
-    /// Where a run writes to.
-    pub fn target(&self, token: String) -> Target {
-        Target { to: self.to.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
-    }
-}
-
-/// A model by the hash of its content, and as people know it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct ModelId {
-    /// As it was named, or would be.
-    pub reference: String,
-    /// Registry name; absent: not published.
-    pub name: Option<String>,
-    /// Version; absent: not published.
-    pub version: Option<u32>,
-    /// Content hash of the model.
-    pub sha256: String,
-    /// Hash of its artifact document.
-    pub artifact: String,
-}
-
-impl ModelId {
-    /// The model of a record, which was found by this reference.
-    pub fn of(reference: &str, record: &Record) -> Self {
-        Self {
-            reference: reference.to_owned(),
-            name: record.name.clone(),
-            version: record.version,
-            sha256: record.sha256.clone(),
-            artifact: record.artifact.clone(),
-        }
-    }
-
-    /// A reference that always leads to the same model.
-    pub fn pinned(&self) -> String {
-        match (&self.name, self.version) {
-            (Some(name), Some(version)) => format!("{name}@{version}"),
-            _ => self.reference.clone(),
-        }
-    }
 }
 
 /// A job with an existing model, as it was resolved when the job was accepted: aliases may move on afterwards.

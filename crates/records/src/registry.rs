@@ -21,9 +21,8 @@ use crate::canonical::hash_bytes;
 use crate::documents::Documents;
 use crate::exit::Exit;
 use crate::fault::Fault;
-use crate::foreign::Origin;
 use crate::job_result::JobResult;
-use crate::order::ModelId;
+use crate::model_origin::Origin;
 use crate::shelf::Shelf;
 use crate::versioned::VersionedRecord;
 pub use aliases::{Change, Reason, before};
@@ -342,6 +341,42 @@ fn spans(versions: &[u32]) -> String {
         [first, .., last] => format!("versions {first} to {last}"),
         [only] => format!("version {only}"),
         [] => "no version".to_owned(),
+    }
+}
+
+/// A model by the hash of its content, and as people know it.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ModelId {
+    /// As it was named, or would be.
+    pub reference: String,
+    /// Registry name; absent: not published.
+    pub name: Option<String>,
+    /// Version; absent: not published.
+    pub version: Option<u32>,
+    /// Content hash of the model.
+    pub sha256: String,
+    /// Hash of its artifact document.
+    pub artifact: String,
+}
+
+impl ModelId {
+    /// The model of a record, which was found by this reference.
+    pub fn of(reference: &str, record: &Record) -> Self {
+        Self {
+            reference: reference.to_owned(),
+            name: record.name.clone(),
+            version: record.version,
+            sha256: record.sha256.clone(),
+            artifact: record.artifact.clone(),
+        }
+    }
+
+    /// A reference that always leads to the same model.
+    pub fn pinned(&self) -> String {
+        match (&self.name, self.version) {
+            (Some(name), Some(version)) => format!("{name}@{version}"),
+            _ => self.reference.clone(),
+        }
     }
 }
 

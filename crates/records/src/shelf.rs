@@ -6,7 +6,6 @@ use serde::de::DeserializeOwned;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::{Dated, Stores};
 
-use crate::documents::join;
 use crate::fault::Fault;
 use crate::retry;
 
@@ -80,4 +79,9 @@ impl Shelf {
 
 fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, Fault> {
     serde_json::to_vec_pretty(value).map(Bytes::from).map_err(|e| Fault::internal(format!("write record: {e}")))
+}
+
+/// Joins a base location and a relative one.
+pub fn join(base: &str, relative: &str) -> String {
+    format!("{}/{relative}", base.trim_end_matches('/'))
 }

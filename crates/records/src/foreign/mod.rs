@@ -16,7 +16,7 @@ mod xgboost;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 use sheaf_dataflow::pipeline::Pipeline;
 use sheaf_dataflow::score::IMPORT_STEP;
@@ -35,6 +35,7 @@ pub use self::probes::ProbeValues;
 use crate::artifact::Artifact;
 use crate::fault::Fault;
 use crate::job_result::JobResult;
+pub use crate::model_origin::Origin;
 use crate::registry::Record;
 
 /// The one table of a model that was trained elsewhere.
@@ -184,20 +185,6 @@ struct Trained {
     classes: Vec<String>,
     /// What somebody should know.
     notes: Vec<String>,
-}
-
-/// Where a model came from that was not trained here.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
-    /// The library with its version: `XGBoost 3.2.0`.
-    pub library: String,
-    /// Name of the file.
-    pub file: String,
-    /// Hash of its content.
-    pub sha256: String,
-    /// The input columns in the order that the library takes them. Older records do not list them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub columns: Vec<String>,
 }
 
 /// A model that was trained elsewhere.

@@ -13,9 +13,9 @@ use sheaf_dataflow::stores::Stores;
 use sheaf_job::Mode;
 
 use super::{MARKER, Marker, Target, is_marker, not_replaced, refused};
-use crate::documents::join;
 use crate::fault::Fault;
 use crate::retry;
+use crate::shelf::join;
 
 /// Folder of what is not there yet, as Spark and Hadoop call it.
 const TEMPORARY: &str = "_temporary";
